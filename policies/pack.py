@@ -69,7 +69,8 @@ class Evaluator:
             {name: {**param.schema, "default": param.default} for name, param in rule.all_parameters.items()}
         )
         options: dict[str, Any] = {"config_schema": schema, "remediation_steps": rule.remedy, "url": rule.link}
-        validate_resource, validate_stack = partial(self._validate_resource, rule), partial(self._validate_stack, rule)
+        validate_resource = partial(self._validate_resource, rule)
+        validate_stack = partial(self._validate_stack, rule)
         if rule.check is not None and rule.stack_check is None and not rule.includes_related:
             return ResourceValidationPolicy(rule.name, rule.title, validate_resource, **options)
         if rule.check is None and not rule.needs_previous_state:

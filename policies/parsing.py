@@ -116,7 +116,8 @@ class Image:
         """The repository with its canonical registry: `valkey/valkey` becomes `docker.io/valkey/valkey`."""
         host, _, path = self.repository.partition("/")
         if not path or not (set(".:") & set(host) or host == "localhost"):
-            host, path = DOCKER_HUB, self.repository
+            host = DOCKER_HUB
+            path = self.repository
         host = DOCKER_HUB if host.lower() in _DOCKER_HUBS else host.lower()
         return f"{host}/library/{path}" if host == DOCKER_HUB and "/" not in path else f"{host}/{path}"
 
@@ -134,14 +135,16 @@ def selects(selector: Any, labels: Any) -> bool | None:
     """
     if has_unknown(selector) or has_unknown(labels):
         return None
-    actual, wanted = as_map(labels), as_map(at(selector, "matchLabels"))
+    actual = as_map(labels)
+    wanted = as_map(at(selector, "matchLabels"))
     if any(actual.get(key) != value for key, value in wanted.items()):
         return False
     return all(_matches_expression(expression, actual) for expression in each(selector, "matchExpressions"))
 
 
 def _matches_expression(expression: Any, labels: Mapping[str, Any]) -> bool:
-    key, values = as_str(at(expression, "key")), each(expression, "values")
+    key = as_str(at(expression, "key"))
+    values = each(expression, "values")
     return {
         "In": labels.get(key) in values,
         "NotIn": labels.get(key) not in values,
@@ -167,12 +170,14 @@ def _words(text: str) -> list[str]:
 
 def parse_arguments(words: Sequence[str]) -> Iterator[tuple[str, list[str]]]:
     """Parse server options such as `--maxmemory 100mb` into the same pairs as `parse_config`."""
-    name, values = "", list[str]()
+    name = ""
+    values: list[str] = []
     for word in _split_embedded_options(words):
         if word.startswith("--") and len(word) > 2:
             if name:
                 yield name, values
-            name, values = word[2:].lower(), []
+            name = word[2:].lower()
+            values = []
         elif name:
             values.append(word)
     if name:

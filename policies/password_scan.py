@@ -188,7 +188,8 @@ def _scan_data(path: str, value: Any, seen: set[int]) -> Iterator[str]:
         seen.add(id(cast("object", value)))
     if isinstance(value, dict):
         fields = cast("dict[Any, Any]", value)
-        name, content = fields.get("name"), fields.get("value")
+        name = fields.get("name")
+        content = fields.get("value")
         if isinstance(name, str) and isinstance(content, str) and contains_password(name, content):
             yield f"{path}.{name}"
         for key, part in fields.items():

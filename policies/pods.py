@@ -26,7 +26,8 @@ REPLICATED = ("StatefulSet", "Deployment", "ReplicaSet", "ReplicationController"
 #: Workloads that do not run to completion.
 LONG_RUNNING = (*REPLICATED, "DaemonSet", "Pod")
 #: Labels that the StatefulSet controller adds, so they are not in the template, and are unique to each of its Pods.
-ORDINAL_LABEL, POD_NAME_LABEL = "apps.kubernetes.io/pod-index", "statefulset.kubernetes.io/pod-name"
+ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
+POD_NAME_LABEL = "statefulset.kubernetes.io/pod-name"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
 SHARD_LABEL = "valkeyctl/shard"
 #: The paths of a container's lifecycle hooks and probes.
@@ -122,7 +123,8 @@ def instance_of(workload: Resource) -> tuple[str, str, str] | None:
     The name label distinguishes applications that are installed under the same instance label.
     """
     labels = pod_labels(workload)
-    instance, name = at(labels, INSTANCE_LABEL), at(labels, "app.kubernetes.io/name")
+    instance = at(labels, INSTANCE_LABEL)
+    name = at(labels, "app.kubernetes.io/name")
     return (str(namespace_of(workload)), instance, as_str(name)) if isinstance(instance, str) else None
 
 

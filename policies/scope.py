@@ -14,7 +14,8 @@ from .parsing import as_str, at, strings
 from .pods import LONG_RUNNING, config_map_names, instance_of, pod_labels, pod_spec, selects_pods
 from .servers import server_container, valkey_containers
 
-_NAME, _PART_OF = "app.kubernetes.io/name", "app.kubernetes.io/part-of"
+_NAME = "app.kubernetes.io/name"
+_PART_OF = "app.kubernetes.io/part-of"
 #: Kinds that select Pods by label, and kinds that Pods refer to by name.
 _SELECTING = ("Service", "NetworkPolicy", "PodDisruptionBudget")
 _MOUNTED = ("ConfigMap", "PersistentVolumeClaim")

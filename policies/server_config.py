@@ -15,7 +15,8 @@ from .servers import is_sentinel, server_arguments, server_command, server_conta
 
 _POD_CODE = "pulumi-python:dynamic/valkey:PodCode"
 #: In the components' Pods, a sidecar mounts this volume, and passes the settings on to the server or the Sentinel.
-_SERVER_VOLUME, _SENTINEL_VOLUME = "config", "code-source"
+_SERVER_VOLUME = "config"
+_SENTINEL_VOLUME = "code-source"
 
 
 @dataclass(frozen=True)
@@ -61,7 +62,8 @@ class ServerConfig:
 
 def server_config(workload: Resource, resources: Sequence[Resource], container: Any = None) -> ServerConfig:
     """Return the configuration of the server in `container`, which defaults to `server_container(workload)`."""
-    spec, server = pod_spec(workload), container or server_container(workload)
+    spec = pod_spec(workload)
+    server = container or server_container(workload)
     if has_unknown([at(spec, "volumes"), at(server, "command"), at(server, "args"), at(server, "volumeMounts")]):
         return ServerConfig()
     from_command = command_directives(server)

@@ -48,7 +48,8 @@ class PreviousState:
 
     def __init__(self, stack: StackName | None, command: Sequence[str] = ("pulumi",)) -> None:
         """`stack` is None if Pulumi did not name the stack. `command` is the Pulumi CLI."""
-        self._stack, self._command = stack, command
+        self._stack = stack
+        self._command = command
         self._lock = Lock()
         self._result: Future[Mapping[str, Resource]] | None = None
 

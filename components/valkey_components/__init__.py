@@ -72,7 +72,8 @@ def create_instances(instances: Mapping[str, Args], options: Callable[[str], Res
     """
     components: dict[str, Instance] = {}
     for name in sorted(instances, key=lambda name: referenced_sentinel_owner(instances[name]) in instances):
-        owner, opts = components.get(referenced_sentinel_owner(instances[name])), options(name)
+        owner = components.get(referenced_sentinel_owner(instances[name]))
+        opts = options(name)
         if isinstance(owner, ValkeyReplicationGroup) and owner.sentinels is not None:
             opts = ResourceOptions.merge(opts, ResourceOptions(depends_on=[owner.sentinels]))
         components[name] = create_instance(name, instances[name], opts)

@@ -63,7 +63,8 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def __init__(self, servers: Servers[Args], opts: ResourceOptions | None) -> None:
         """Register the component and its `Preflight`."""
-        name, inputs = servers.instance, servers.inputs
+        name = servers.instance
+        inputs = servers.inputs
         super().__init__(component_type(servers.architecture), name, {}, inputs.component_options(opts))
         added = inputs.read(lambda: servers.args.added_metadata)
         access = labeling(access_of(self, name, servers.args.connection), added)
@@ -98,7 +99,9 @@ class ValkeyInstance(pulumi.ComponentResource):
         self, certificate: Sequence[pulumi.Resource], *more: pulumi.Resource
     ) -> PrerequisiteGuard:
         """Create the resources that must exist before the first Pod, and a guard that depends on them and on `more`."""
-        children, servers, auth = self._children, self._servers, self._servers.args.auth
+        children = self._children
+        servers = self._servers
+        auth = self._servers.args.auth
         children.preflight.add_object("v1", "Secret", connection_secret_name(servers.instance))
         generated = None if auth.password_secret else secret_name(servers.instance)
         secrets = [*children.passwords(servers.instance, generated, servers.derive(lambda: auth.rotate)), *certificate]

@@ -82,9 +82,11 @@ class ValkeyCluster(ValkeyInstance):
 
     def _create_shard(self, shard: int, prerequisites: pulumi.Resource) -> list[pulumi.Resource]:
         """Create the workloads of a shard, and the guard that blocks their deletion while the shard holds data."""
-        children, servers = self._children, self._servers
+        children = self._children
+        servers = self._servers
         workloads = create_workloads(children, servers, shard, prerequisites)
-        name, opts = workload_name(servers.instance, shard), children.options(*workloads)
+        name = workload_name(servers.instance, shard)
+        opts = children.options(*workloads)
         return [*workloads, ShardGuard(name, children.preflight, opts, shard=shard)]
 
 
@@ -99,7 +101,8 @@ class ClusterServers(Servers[ClusterArgs]):
 
     def desired_state(self) -> dict[str, Any]:
         """Return the inputs of `SlotAssignment`."""
-        args, derive = self.args, self.derive
+        args = self.args
+        derive = self.derive
         return {
             **super().desired_state(),
             "shards": args.shards,

@@ -86,7 +86,8 @@ class ValkeyFailover(ValkeyReplicationGroup):
         return {**super().summary, "sentinelSecretName": secret_name}
 
     def _create_sentinels(self, after: Sequence[pulumi.Resource]) -> ValkeySentinel | None:
-        servers, args = self._failover, self._failover.args
+        servers = self._failover
+        args = self._failover.args
         if args.sentinel.reference is not None:
             return None
         context = InstanceContext(self._children, args.paused, servers.derive(lambda: args.timeout_s), after)
@@ -125,7 +126,8 @@ class FailoverServers(GroupServers[FailoverArgs]):
 
     def sentinel_args(self) -> SentinelArgs:
         """Return the arguments of the instance's Sentinels. Image, storage and Pod settings default to the servers'."""
-        args, own = self.args, self.args.sentinel
+        args = self.args
+        own = self.args.sentinel
         inherited = SentinelArgs(
             replicas=own.replicas,
             image=lazy(lambda: own.image or args.server_image),
@@ -144,7 +146,9 @@ class FailoverServers(GroupServers[FailoverArgs]):
         return inherited.model_copy(update={"namespace": args.namespace})
 
     def _sentinel(self) -> Mapping[str, Any]:
-        settings, name, namespace = self.args.sentinel, self.instance, self.args.namespace
+        settings = self.args.sentinel
+        name = self.instance
+        namespace = self.args.namespace
         members = range(settings.members)
         return {
             "name": _from_namespace(namespace, partial(monitored_name, name)),
@@ -190,7 +194,8 @@ class FailoverServers(GroupServers[FailoverArgs]):
 
     def _sentinel_persistence(self) -> Persistence | None:
         """Return `sentinel.persistence` if it is set, and otherwise the servers' persistence with a small size."""
-        own, data = self.args.sentinel, self.args.persistence
+        own = self.args.sentinel
+        data = self.args.persistence
         if "persistence" in own.model_fields_set or data is None:
             return own.persistence
         return data.model_copy(update={"size": STATE_SIZE})
@@ -224,7 +229,8 @@ class FailoverServers(GroupServers[FailoverArgs]):
         )
 
     def _certificate_names(self) -> CertificateNames:
-        names, own = super()._certificate_names(), self.args.sentinel
+        names = super()._certificate_names()
+        own = self.args.sentinel
         if own.reference:
             return names  # Referenced Sentinels have their own certificate, which their owner checks.
         return names.extended_with(sentinel_certificate_names(self.sentinel_set, own.replicas))

@@ -187,7 +187,8 @@ class Inputs(Generic[ArgsT_co]):
 
     async def _resolve(self, spec: BaseModel) -> _Resolution:
         """Wait for all Outputs, and validate the arguments with the known ones. Raises pulumi.RunError."""
-        resolution, known = _Resolution(), dict[Deferred, Any]()
+        resolution = _Resolution()
+        known: dict[Deferred, Any] = {}
         for deferred in dict.fromkeys(self._deferred.values()):
             states: list[OutputState] = []
             value = await _unwrap(deferred.raw, states)
@@ -224,16 +225,19 @@ class Inputs(Generic[ArgsT_co]):
 
         token = resolver.set(resolve)
         try:
-            value, known = function(), True
+            value = function()
+            known = True
         except UnresolvedError:
-            value, known = None, False
+            value = None
+            known = False
         except pulumi.RunError as error:
             raise pulumi.RunError(resolution.masked(str(error))) from None
         except (LookupError, ValueError):
             # A validator that stopped at an unknown value may have missed an invalid one. `pulumi up` reports it.
             if all(deferred in resolution.values for deferred in self._deferred.values()):
                 raise
-            value, known = None, False
+            value = None
+            known = False
         finally:
             resolver.reset(token)
         return OutputState(value, known=known, secret=not read.isdisjoint(resolution.secret))

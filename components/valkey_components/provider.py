@@ -91,7 +91,8 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
     another cluster than the connection reaches.
     """
     given = component.get_provider("kubernetes:core/v1:ConfigMap")
-    provider_name, opts = f"{name}-kubernetes", pulumi.ResourceOptions(parent=component)
+    provider_name = f"{name}-kubernetes"
+    opts = pulumi.ResourceOptions(parent=component)
     if isinstance(given, ManagedProvider):
         return KubernetesAccess(given, connection or given.connection)
     if isinstance(given, kubernetes.Provider):

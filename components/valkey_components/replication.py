@@ -109,7 +109,8 @@ class GroupServers(Servers[GroupArgsT_co]):
 
     def desired_state(self) -> dict[str, Any]:
         """Return the inputs of `PrimaryAssignment`."""
-        args, derive = self.args, self.derive
+        args = self.args
+        derive = self.derive
         return {
             **super().desired_state(),
             "architecture": self.architecture,

@@ -108,9 +108,11 @@ class ValkeySentinel(pulumi.ComponentResource):
         if context is None:
             inputs = Inputs(f"Sentinel set {name}", SentinelArgs, args)
             inputs.refuse(partial(_access_problems, inputs.spec))
-            self._args, opts = inputs.spec, inputs.component_options(opts)
+            self._args = inputs.spec
+            opts = inputs.component_options(opts)
         else:
-            inputs, self._args = context.children.inputs, cast("SentinelArgs", args)
+            inputs = context.children.inputs
+            self._args = cast("SentinelArgs", args)
         super().__init__(component_type(SENTINEL), name, {}, opts)
         self._derive = inputs.derive
         self._identity = Identity(name, self._args.namespace, owner_of(name), SENTINEL)
@@ -147,7 +149,8 @@ class ValkeySentinel(pulumi.ComponentResource):
         return sentinel.pod_template(self._pods, self._revision())
 
     def _warnings(self) -> Iterator[str]:
-        name, owned = self._identity.instance, self._pods.owned
+        name = self._identity.instance
+        owned = self._pods.owned
         if not owned:  # An instance warns of its servers and its own Sentinels together.
             yield from (f"Sentinel set {name}: {text}" for text in image_warnings(self._args.server_image))
         # A Sentinel may also be placed relative to the servers of the instance that owns it.
@@ -157,9 +160,11 @@ class ValkeySentinel(pulumi.ComponentResource):
 
     def _create_standalone(self, inputs: Inputs[Location], opts: ResourceOptions | None) -> None:
         """Create the `Preflight` and the certificate, which an instance would provide, and then the other children."""
-        name, args = self._pods.set_name, self._args
+        name = self._pods.set_name
+        args = self._args
         added = inputs.read(lambda: args.added_metadata)
-        access, options = labeling(access_of(self, name, args.connection), added), inputs.preflight_options(self, opts)
+        access = labeling(access_of(self, name, args.connection), added)
+        options = inputs.preflight_options(self, opts)
         preflight = Preflight(
             name, access.connection, self._preflight_args(), provider_id=access.provider_id, opts=options
         )
@@ -169,7 +174,9 @@ class ValkeySentinel(pulumi.ComponentResource):
             self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, after=certificate))
 
     def _preflight_args(self) -> PreflightArgs:
-        name, args, derive = self._pods.set_name, self._args, self._derive
+        name = self._pods.set_name
+        args = self._args
+        derive = self._derive
         dns_names = sentinel_certificate_names(name, args.replicas)
         return PreflightArgs(
             owner=self._identity.owner,
@@ -187,7 +194,10 @@ class ValkeySentinel(pulumi.ComponentResource):
         )
 
     def _create_children(self, context: InstanceContext) -> None:
-        name, args, identity, derive = self._pods.set_name, self._args, self._identity, self._derive
+        name = self._pods.set_name
+        args = self._args
+        identity = self._identity
+        derive = self._derive
         children = replace(context.children, component=self, identity=identity)
         prerequisites = [*self._create_prerequisites(children), *context.after]
         template = children.preflight.admitted(name, derive(self._template))
@@ -213,7 +223,10 @@ class ValkeySentinel(pulumi.ComponentResource):
 
     def _create_prerequisites(self, children: Children) -> Iterator[pulumi.Resource]:
         """Create the resources that must exist before the first Pod."""
-        name, args, identity, derive = self._pods.set_name, self._args, self._identity, self._derive
+        name = self._pods.set_name
+        args = self._args
+        identity = self._identity
+        derive = self._derive
         yield children.code(name, lambda: self._pods.code)
         yield children.service(name, headless_spec(identity.selector, sentinel.SERVICE_PORT))
         yield from children.passwords(name, name, derive(lambda: args.rotate))

@@ -163,7 +163,10 @@ class Servers(Generic[ArgsT_co]):
 
     def cron_jobs(self) -> dict[str, Callable[[], Any]]:
         """Return the name of each CronJob, and a function for `derive` that returns its spec."""
-        args, instance, identity, specs = self.args, self.instance, self.identity, dict[str, Callable[[], Any]]()
+        args = self.args
+        instance = self.instance
+        identity = self.identity
+        specs: dict[str, Callable[[], Any]] = {}
         if backup := args.backup:
             specs[backup_name(instance)] = lambda: backup_cron_job_spec(identity, args, backup)
             specs[verify_name(instance)] = lambda: verify_cron_job_spec(identity, args, backup)
@@ -173,7 +176,8 @@ class Servers(Generic[ArgsT_co]):
 
     def rbac_rules(self) -> list[rbac.Rule]:
         """Return the RBAC rules of the agent."""
-        secret, kind = self.password.name, self.workload_kind
+        secret = self.password.name
+        kind = self.workload_kind
         return [
             *rbac.rules(self.instance, shards=self.shards, replicas=self.max_replicas, secret=secret, kind=kind),
             *self._topology_rules(),
@@ -187,7 +191,8 @@ class Servers(Generic[ArgsT_co]):
 
     def preflight_args(self) -> PreflightArgs:
         """Return the inputs of `Preflight` that all topologies have. A subclass adds its own."""
-        args, derive = self.args, self.derive
+        args = self.args
+        derive = self.derive
         return PreflightArgs(
             owner=self.identity.owner,
             namespace=args.namespace,
@@ -221,7 +226,8 @@ class Servers(Generic[ArgsT_co]):
 
     def desired_state(self) -> dict[str, Any]:
         """Return the inputs of `SlotAssignment` or `PrimaryAssignment` (see `AssignmentInputs`)."""
-        args, derive = self.args, self.derive
+        args = self.args
+        derive = self.derive
         return {
             "owner": self.identity.owner,
             "namespace": args.namespace,

@@ -190,10 +190,12 @@ def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tu
 
 def _apply_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Return the config with the defaults merged into each instance. Non-map values are left for validation."""
-    defaults, instances = raw.get("defaults"), raw.get("instances")
+    defaults = raw.get("defaults")
+    instances = raw.get("instances")
     if not isinstance(defaults, dict) or not isinstance(instances, dict):
         return dict(raw)
-    shared, named = cast("dict[str, Any]", defaults), cast("dict[str, Any]", instances)
+    shared = cast("dict[str, Any]", defaults)
+    named = cast("dict[str, Any]", instances)
     return {**raw, "instances": with_defaults(shared, named)}
 
 
@@ -230,7 +232,8 @@ def _format_errors(error: ValidationError, hidden: set[str], raw: Mapping[str, A
         """Return the path at which the user wrote a value: under the instance, or under `defaults`."""
         if path[:1] != ("instances",) or len(path) < 3:
             return path
-        rest, own = path[2:], (raw.get("instances") or {}).get(path[1])
+        rest = path[2:]
+        own = (raw.get("instances") or {}).get(path[1])
         return ("defaults", *rest) if is_default(rest, raw.get("defaults"), own) else path
 
     # Secret defaults are merged into the instances, so the instances' values must be hidden too.

@@ -85,7 +85,8 @@ def _instance_selector(service: Resource) -> Any:
 
 def _may_target_server(service: Resource, workload: Resource, resources: Sequence[Resource]) -> bool:
     """Return whether a Service may target the server, that is, unless it targets only ports of other containers."""
-    servers, config = valkey_containers(workload), server_config(workload, resources)
+    servers = valkey_containers(workload)
+    config = server_config(workload, resources)
     others = [container.spec for container in containers(workload) if container not in servers]
     other_ports = set(map(as_int, each(others, "ports", "containerPort"))) - {config.port(), config.tls_port}
     targets = target_ports(service, workload)

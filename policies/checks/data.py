@@ -77,7 +77,8 @@ def unscheduled_backups(resources: Sequence[Resource], _params: Params, _: Conte
         instance = at(pod_labels(workload), INSTANCE_LABEL)
         if not workload.is_from_component or not isinstance(instance, str):
             continue
-        in_namespace, names = neighbors(workload, "CronJob", resources), (f"{instance}-backup", UNKNOWN)
+        in_namespace = neighbors(workload, "CronJob", resources)
+        names = (f"{instance}-backup", UNKNOWN)
         cron_jobs = [cron_job for cron_job in in_namespace if at(cron_job.props, "metadata", "name") in names]
         # The CronJob of a paused instance is suspended whatever its schedule is.
         is_running = at(workload.props, "spec", "replicas") not in (0, UNKNOWN)
@@ -140,7 +141,8 @@ def slots_moved(resource: Resource, params: Params, context: Context) -> Iterato
     if old is None or has_unknown(planned):
         return
     previous = at(old.props, "planned_layout") or at(old.props, "layout")
-    before, after = _shard_by_slot(previous), _shard_by_slot(planned)
+    before = _shard_by_slot(previous)
+    after = _shard_by_slot(planned)
     # Previously unassigned slots do not count.
     moved = sum(before.get(slot, shard) != shard for slot, shard in after.items())
     if moved > params["maxSlots"]:
@@ -162,7 +164,8 @@ def _changed_immutable_fields(old: Resource, new: Resource) -> Iterator[str]:
     """Yield the immutable fields that differ, except those that are unknown or listed in ignoreChanges."""
     for path in (*_NAME_FIELDS, *_IMMUTABLE_FIELDS.get(old.kind, ())):
         field = ".".join(path)
-        old_value, new_value = at(old.props, *path), at(new.props, *path)
+        old_value = at(old.props, *path)
+        new_value = at(new.props, *path)
         if any(field == ignored or field.startswith(f"{ignored}.") for ignored in new.ignore_changes):
             continue
         if has_unknown([old_value, new_value]) or None in (at(old.props, path[0]), at(new.props, path[0])):

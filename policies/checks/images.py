@@ -51,7 +51,8 @@ def patched(resource: Resource, _params: Params, _: Context) -> Iterator[Violati
         image = parse_image(as_str(at(container.spec, "image")))
         if image.basename == "valkey-bundle" or not (release := _RELEASE.match(image.tag)):
             continue
-        minor, patch = release[1], int(release[2])
+        minor = release[1]
+        patch = int(release[2])
         if unfixed := {name: fixed[minor] for name, fixed in FIXED_IN.items() if patch < fixed.get(minor, 0)}:
             yield Violation(
                 resource,

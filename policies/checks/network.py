@@ -55,7 +55,8 @@ def _policies_that_open(ports: range, workload: Resource, resources: Sequence[Re
 
 def _client_ports(workload: Resource, resources: Sequence[Resource]) -> list[int]:
     """Return the plaintext and TLS ports on which the server or Sentinel accepts clients."""
-    config, default = server_config(workload, resources), SENTINEL_PORT if is_sentinel(workload) else 6379
+    config = server_config(workload, resources)
+    default = SENTINEL_PORT if is_sentinel(workload) else 6379
     return sorted({config.port("port", default), config.tls_port} - {0})
 
 
@@ -111,7 +112,8 @@ def _allows_port(rule: Any, ports: range, workload: Resource) -> bool:
     if not entries:
         return True
     for entry in each(entries):
-        low, high = port_number(at(entry, "port"), workload), as_int(at(entry, "endPort"))
+        low = port_number(at(entry, "port"), workload)
+        high = as_int(at(entry, "endPort"))
         if at(entry, "protocol") in ("UDP", "SCTP"):
             continue
         if at(entry, "port") is None or (low is not None and low <= ports[-1] and ports[0] <= (high or low)):

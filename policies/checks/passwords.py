@@ -39,7 +39,8 @@ def plain_password(resource: Resource, _params: Params, context: Context) -> Ite
         for option in dict.fromkeys(option for words in commands for option in scan_command(words)):
             yield Violation(resource, f"{container.label} has a password on its command line ({option})")
         for variable in each(container.spec, "env"):
-            name, value = as_str(at(variable, "name")), as_str(at(variable, "value"))
+            name = as_str(at(variable, "name"))
+            value = as_str(at(variable, "value"))
             if contains_password(name, value) and value not in secret_names:
                 yield Violation(resource, f"{container.label} has a password in its environment ({name})")
 

@@ -56,7 +56,8 @@ def _pod_problems(spec: Any) -> Iterator[str]:
 
 
 def _container_problems(container: Container, spec: Any, params: Params) -> Iterator[str]:
-    container_context, pod_context = at(container.spec, "securityContext"), at(spec, "securityContext")
+    container_context = at(container.spec, "securityContext")
+    pod_context = at(spec, "securityContext")
     if has_unknown(container_context) or has_unknown(pod_context):
         return
     label = container.label

@@ -29,8 +29,10 @@ from ..servers import data_containers, is_sentinel, sentinel_containers
 
 #: The dynamic resource that configures the quorum of the Sentinels.
 PRIMARY_ASSIGNMENT = "pulumi-python:dynamic/valkey:PrimaryAssignment"
-HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
-PRIMARY, REPLICA = "primary", "replica"
+HOST = "kubernetes.io/hostname"
+ZONE = "topology.kubernetes.io/zone"
+PRIMARY = "primary"
+REPLICA = "replica"
 #: Label values that Helm charts use when the primary and the replicas are separate workloads.
 _ROLES = {
     **dict.fromkeys((PRIMARY, "leader", "master"), PRIMARY),
@@ -77,7 +79,9 @@ def replicas_across_workloads(resources: Sequence[Resource], params: Params, _: 
 
 def _too_few_cluster_pods(workload: Resource, resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
     """Report a workload that runs a whole cluster but has too few Pods for three primaries and their replicas."""
-    config, count, minimum = server_config(workload, resources), pod_count(workload), params["minReplicas"]
+    config = server_config(workload, resources)
+    count = pod_count(workload)
+    minimum = params["minReplicas"]
     alone = not any(
         other is not workload and _has_data(other) and instance_of(other) == instance_of(workload)
         for other in resources
@@ -126,7 +130,8 @@ def sentinel_quorum(resources: Sequence[Resource], _params: Params, _: Context) 
     """Report an even or too small number of Sentinels, and a quorum that is not a majority. Zero means paused."""
     for dataset in (item for item in resources if item.type == PRIMARY_ASSIGNMENT):
         sentinel = at(dataset.props, "sentinel")
-        count, quorum = as_int(at(sentinel, "replicas")), as_int(at(sentinel, "quorum"))
+        count = as_int(at(sentinel, "replicas"))
+        quorum = as_int(at(sentinel, "quorum"))
         if count is not None and quorum is not None:
             yield from _quorum_violations(dataset, count, quorum)
     with_sentinels = [item for item in resources if sentinel_containers(item)]
@@ -258,7 +263,8 @@ def _budget_selects(budget: Resource, workload: Resource) -> bool | None:
 
 def _allowed_disruptions(spec: Any, pods: int) -> int | None:
     """Return how many of `pods` Pods a budget allows to be unavailable, or None if unknown. The default is all."""
-    maximum, minimum = at(spec, "maxUnavailable"), at(spec, "minAvailable")
+    maximum = at(spec, "maxUnavailable")
+    minimum = at(spec, "minAvailable")
     if maximum is not None:
         return _int_or_percent(maximum, pods)
     must_remain = 0 if minimum is None else _int_or_percent(minimum, pods)
@@ -301,7 +307,8 @@ def _has_spreading_term(resource: Resource, key: str, *, strict: bool) -> bool:
     # A component has all copies of a shard under one scheduling spec, so pinning it leaves none in another zone.
     if key == ZONE and _is_pinned_to_zone(spec):
         return not resource.is_from_component
-    affinity, spread = at(spec, "affinity", "podAntiAffinity"), at(spec, "topologySpreadConstraints")
+    affinity = at(spec, "affinity", "podAntiAffinity")
+    spread = at(spec, "topologySpreadConstraints")
     if has_unknown(affinity) or has_unknown(spread):
         return True
     # Anti-affinity by zone also implies different nodes.
@@ -349,7 +356,9 @@ def _applies_to_own_pods(term: Any, resource: Resource) -> bool:
     """
     if any(key in (ORDINAL_LABEL, POD_NAME_LABEL) for key in each(term, "matchLabelKeys")):
         return False
-    selector, namespaces, skew = at(term, "labelSelector"), at(term, "namespaces"), as_int(at(term, "maxSkew"))
+    selector = at(term, "labelSelector")
+    namespaces = at(term, "namespaces")
+    skew = as_int(at(term, "maxSkew"))
     namespace = namespace_of(resource)
     elsewhere = namespaces and not has_unknown([namespaces, namespace]) and namespace not in each(namespaces)
     if selector is None or (elsewhere and at(term, "namespaceSelector") is None):

@@ -73,7 +73,8 @@ def _configured_maxmemory(workload: Resource, server: Any, resources: Sequence[R
 
 
 def _maxmemory_problems(configured: str, limit: int, params: Params) -> Iterator[str]:
-    value, maximum = parse_memory(configured), int(limit * params["maxPercent"] / 100)
+    value = parse_memory(configured)
+    maximum = int(limit * params["maxPercent"] / 100)
     if value == 0:
         yield "the server has a memory limit but no maxmemory"
     elif value is None and not _COMPUTED.search(configured):
@@ -91,13 +92,15 @@ def volume_size(resources: Sequence[Resource], _params: Params, _: Context) -> I
 
 
 def _volume_size_problem(workload: Resource, resources: Sequence[Resource]) -> str:
-    size, config = _volume_bytes(workload, resources), server_config(workload, resources)
+    size = _volume_bytes(workload, resources)
+    config = server_config(workload, resources)
     if not size or not config.is_known or "include" in dict(config.directives):
         return ""
     maxmemory = parse_memory(config.value("maxmemory", "0"))
     data = _memory_limit(workload, server_container(workload)) if maxmemory == 0 else maxmemory or 0
+    uses_aof = config.value("appendonly") == "yes"
     # Valkey has save points unless `save ""` removes them.
-    uses_aof, uses_rdb = config.value("appendonly") == "yes", config.value("save", "default") != ""
+    uses_rdb = config.value("save", "default") != ""
     # By default, an AOF grows to twice its base before it is rewritten. The new file is written next to the old ones.
     copies = 2 * uses_aof + uses_rdb + 1
     if not (uses_aof or uses_rdb) or size >= copies * data:
@@ -138,9 +141,11 @@ def grace_period(resource: Resource, params: Params, _: Context) -> Iterator[Vio
     if configured is UNKNOWN:
         return
     seconds = _DEFAULT_GRACE_S if configured is None else as_int(configured) or 0
-    minimum, condition = params["seconds"], ""
+    minimum = params["seconds"]
+    condition = ""
     if is_persistent(resource):
-        minimum, condition = max(minimum, params["secondsPersistent"]), " with a persistent volume"
+        minimum = max(minimum, params["secondsPersistent"])
+        condition = " with a persistent volume"
     if seconds < minimum:
         yield Violation(resource, f"terminationGracePeriodSeconds is {seconds}; the minimum is {minimum}{condition}")
     for probe in ("livenessProbe", "startupProbe"):
@@ -163,7 +168,8 @@ def is_persistent(resource: Resource) -> bool:
 
 def may_be_persistent(resource: Resource) -> bool:
     """Return whether the server has a persistent volume, or may have one because its volumes are unknown."""
-    templates, volumes = at(resource.props, "spec", "volumeClaimTemplates"), at(pod_spec(resource), "volumes")
+    templates = at(resource.props, "spec", "volumeClaimTemplates")
+    volumes = at(pod_spec(resource), "volumes")
     mounts = at(server_container(resource), "volumeMounts")
     return is_persistent(resource) or has_unknown([templates, volumes, mounts])
 

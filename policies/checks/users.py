@@ -76,7 +76,8 @@ def find_open_user(lines: Sequence[tuple[str, Sequence[str]]]) -> str | None:
 
     Users without access to keys, such as a user for health probes, are allowed.
     """
-    settings, users = dict(lines), _users(lines)
+    settings = dict(lines)
+    users = _users(lines)
     for name, definitions in users.items():
         if any(_needs_no_password(rules, on=name == _DEFAULT) for rules in definitions):
             return f"user {name} to connect without a password (nopass)"
@@ -102,7 +103,8 @@ def _needs_no_password(rules: Sequence[str], *, on: bool) -> bool:
 
     `on` is whether the user starts out enabled with access to all keys, as the default user does.
     """
-    nopass, has_keys = False, on
+    nopass = False
+    has_keys = on
     for rule in rules:
         on = rule == "on" or (on and rule not in ("off", "reset"))
         nopass = rule == "nopass" or (nopass and rule not in ("resetpass", "reset") and rule[0] not in ">#")
@@ -123,7 +125,8 @@ def _has_secret(resource: Resource) -> bool:
 
     A Secret that only an exporter or a backup sidecar uses does not count.
     """
-    spec, server = pod_spec(resource), server_container(resource)
+    spec = pod_spec(resource)
+    server = server_container(resource)
     if has_unknown([at(spec, "volumes"), at(server, "volumeMounts")]) or _is_injected(resource):
         return True
     volumes = each(spec, "volumes")
@@ -149,7 +152,8 @@ def _is_secret(volume: Any) -> bool:
 
 
 def _env_has_secret(container: Any) -> bool:
-    variables, env_from = at(container, "env"), at(container, "envFrom")
+    variables = at(container, "env")
+    env_from = at(container, "envFrom")
     if has_unknown([variables, env_from]) or any(map(is_secret_reference, strings(variables, "value"))):
         return True
     return any(each(variables, "valueFrom", "secretKeyRef")) or any(each(env_from, "secretRef"))

@@ -26,7 +26,9 @@ from .validation import (
     yaml_key,
 )
 
-CLUSTER_IP, NODE_PORT, LOAD_BALANCER = "ClusterIP", "NodePort", "LoadBalancer"
+CLUSTER_IP = "ClusterIP"
+NODE_PORT = "NodePort"
+LOAD_BALANCER = "LoadBalancer"
 #: In the value of an annotation, this stands for the name of the Service.
 SERVICE_PLACEHOLDER = "{service}"
 #: A DNS name has at most 253 characters, and the Service's name and a dot come first.

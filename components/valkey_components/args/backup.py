@@ -38,9 +38,11 @@ from .validation import (
 RCLONE_IMAGE = "rclone/rclone:1.73.3"
 #: Wider than the rules of Amazon S3, because other servers allow more.
 BUCKET = r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]"
-MAX_BACKUPS, MAX_AGE_DAYS = 1000, 3650
+MAX_BACKUPS = 1000
+MAX_AGE_DAYS = 3650
 TIMEOUT_RANGE_S = (60, 86400)
-_HTTP_PORT, _HTTPS_PORT = 80, 443
+_HTTP_PORT = 80
+_HTTPS_PORT = 443
 #: The port to which GKE redirects requests for its metadata server, unless it runs Dataplane V2.
 _GKE_METADATA_PORT = 988
 _PATH_SEGMENT = re.compile(r"(?!\.\.?$)[\w.=@+-]+", re.ASCII)
@@ -69,8 +71,10 @@ _CRON_FIELDS = (
 )
 _CRON_TERM = re.compile(r"(?:[*?]|(\w+)(?:-(\w+))?)(?:/(0*[1-9]\d*))?", re.ASCII)
 #: The days of one cycle of the calendar, after which leap years and weekdays repeat.
-_CYCLE_START, _CYCLE_DAYS = date(2000, 1, 1), 28 * 365 + 7
-_HOUR_S, _DAY_S = 3600, 86400
+_CYCLE_START = date(2000, 1, 1)
+_CYCLE_DAYS = 28 * 365 + 7
+_HOUR_S = 3600
+_DAY_S = 86400
 _UTC = "Etc/UTC"
 
 
@@ -93,7 +97,8 @@ def _term_values(term: str, values: range, words: tuple[str, ...]) -> range:
     match = _CRON_TERM.fullmatch(term)
     if match is None:
         return range(0)
-    named, step = dict(zip(words, values, strict=False)), match[3]
+    named = dict(zip(words, values, strict=False))
+    step = match[3]
     bounds = [int(bound) if bound.isdigit() else named.get(bound, -1) for bound in (match[1], match[2]) if bound]
     if not all(bound in values for bound in bounds):
         return range(0)

@@ -211,7 +211,9 @@ class Bootstrap(JobSettings):
 
 def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, is_cluster: bool) -> Iterator[Problem]:
     """Yield the conflicts with other keys. `own` is the instance's key `backup`."""
-    backup, source, in_place = bootstrap.backup, bootstrap.source, bootstrap.in_place
+    backup = bootstrap.backup
+    source = bootstrap.source
+    in_place = bootstrap.in_place
     if backup is not None and not backup.places and own is None:
         reason = "requires s3, azure, gcs or pvc, because the instance has no backup.destination"
         yield Problem(("bootstrap", "backup"), backup, reason)

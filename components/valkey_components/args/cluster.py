@@ -151,7 +151,8 @@ class ClusterSettings(InstanceSettings):
         ):
             reason = "atomic slot migration requires Valkey 9.0 or later; omit the key or use auto"
             yield Problem(("migration", "method"), self.migration.method, reason)
-        access, announces_ports = self.networking.access, is_at_least(self.server_image, 9, 0)
+        access = self.networking.access
+        announces_ports = is_at_least(self.server_image, 9, 0)
         yield from cluster_problems(access, tls=self.tls is not None, announces_ports=announces_ports)
         yield from port_problems(access, self.exposed_services)
         yield from _layout_problems(self)

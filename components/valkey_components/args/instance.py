@@ -438,7 +438,8 @@ def ordinal_problems(path: Path, ordinal: int, replicas: int) -> Iterator[Proble
 
 def config_warnings(args: InstanceSettings) -> Iterator[str]:
     """Yield a warning for each valid setting that is unsafe or has no effect, and if memory use is unbounded."""
-    limit, maxmemory = args.resources.limits.memory, args.config.get("maxmemory")
+    limit = args.resources.limits.memory
+    maxmemory = args.config.get("maxmemory")
     if not limit and not memory_bytes(str(maxmemory or 0)):
         yield (
             "the servers have neither a memory limit nor maxmemory, and can exhaust the memory of their Kubernetes "

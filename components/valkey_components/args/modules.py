@@ -18,7 +18,8 @@ _MODULE_SETTING = re.compile(r"[\w-]+\.[\w.-]+", re.ASCII)
 CREDENTIAL = re.compile(r"passw|secret", re.IGNORECASE)
 CREDENTIAL_REASON = "is reserved: passwords do not belong in the stack config"
 #: The modules in the `valkey/valkey-bundle` image.
-_BUNDLE_DIR, _BUNDLED = "/usr/lib/valkey", ("libjson.so", "libvalkey_bloom.so", "libsearch.so", "libvalkey_ldap.so")
+_BUNDLE_DIR = "/usr/lib/valkey"
+_BUNDLED = ("libjson.so", "libvalkey_bloom.so", "libsearch.so", "libvalkey_ldap.so")
 
 
 def config_text(value: object) -> str:

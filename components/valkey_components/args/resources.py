@@ -86,7 +86,8 @@ class Resources(Model):
     def _problems(self) -> Iterator[Problem]:
         """Yield a problem for each request above its limit, and for a memory limit below the container's minimum."""
         for name in ("cpu", "memory"):
-            request, limit = getattr(self.requests, name), getattr(self.limits, name)
+            request = getattr(self.requests, name)
+            limit = getattr(self.limits, name)
             if request and limit and quantity(request) > quantity(limit):
                 yield Problem(("requests", name), request, f"must not exceed the limit of {limit}")
         limit = self.limits.memory

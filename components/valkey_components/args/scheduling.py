@@ -243,7 +243,8 @@ def scheduling_problems(args: Scheduling) -> Iterator[Problem]:
         source = " (the default with zone.pinning)" if (axis, group) == ("zone", "shard") and args.pinned_zones else ""
         taken.setdefault(pair, f"{render_path('', path)}: {mode}{source if mode == 'Required' else ''}")
     for index, constraint in enumerate(args.topology_spread_constraints or ()):
-        key, when = str(constraint.get("topologyKey")), str(constraint.get("whenUnsatisfiable"))
+        key = str(constraint.get("topologyKey"))
+        when = str(constraint.get("whenUnsatisfiable"))
         if (key, when) in taken:
             reason = (
                 f"conflicts with {taken[key, when]}, because Kubernetes allows one constraint with topologyKey {key} "

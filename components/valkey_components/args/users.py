@@ -243,7 +243,8 @@ def _default_rules(user: User) -> list[str]:
 
 def _publish_guard(user: User) -> Sequence[str]:
     """Return the rules that exclude the Sentinels' channel, if the user may otherwise publish on every channel."""
-    is_default, allowed = user.name == DEFAULT, user.commands.allow
+    is_default = user.name == DEFAULT
+    allowed = user.commands.allow
     has_all_channels = "*" in user.channels.patterns if user.channels else is_default
     may_publish = any(name.lower() in _INCLUDE_PUBLISH for name in allowed) if allowed else is_default
     # The guard allows `PUBLISH` in a selector, which no other rule would restrict.

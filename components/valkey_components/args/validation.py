@@ -139,7 +139,8 @@ def format_errors(
         hidden = any(part in hide for part in path[:1]) or _may_be_secret(model, path, detail["input"])
         reason = _reason(detail, model, hide=hidden)
         if detail["type"] == "missing":
-            shown, reason = "", (if_missing or {}).get(path, reason)
+            shown = ""
+            reason = (if_missing or {}).get(path, reason)
         else:
             shown = _format_value(detail["input"], hide=hidden)
         lines.add((render_path(root, source_path(path)), f"{shown}: {reason}"))
@@ -167,13 +168,15 @@ def _rule(reason: str) -> PydanticCustomError:
 
 
 def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
-    kind, path = detail["type"], detail["loc"]
+    kind = detail["type"]
+    path = detail["loc"]
     if kind == "extra_forbidden":
         return unknown_key(str(path[-1]), _keys(model, path[:-1]))
     if kind in ("model_type", "model_attributes_type"):
         return _mapping_expected(detail["input"], _keys(model, path), hide=hide)
     if kind in _NOT_A_COLLECTION:
-        fields, key = _keys(model, path[:-1]), str(path[-1])
+        fields = _keys(model, path[:-1])
+        key = str(path[-1])
         example, *_ = (fields.get(key) or fields[yaml_key(key)]).examples or [{}]
         return f"must be a {'list' if isinstance(example, list) else 'map'}, such as {json.dumps(example)}"
     if kind == "literal_error":

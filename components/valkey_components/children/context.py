@@ -136,7 +136,8 @@ class Children:
 
     def role(self, name: str, rules: Any, *, account: str) -> list[pulumi.Resource]:
         """Create a Role from an input with a list of `rbac.Rule`, and bind it to the ServiceAccount `account`."""
-        metadata, opts = self.identity.metadata(name), self.object_options()
+        metadata = self.identity.metadata(name)
+        opts = self.object_options()
         return [
             kubernetes.rbac.v1.Role(name, metadata=metadata, rules=rules, opts=opts),
             kubernetes.rbac.v1.RoleBinding(
@@ -162,10 +163,12 @@ class Children:
 
         With `persistence`, each of its `size` Pods gets a PVC under the name that the StatefulSet controller expects.
         """
-        identity, derive = self.identity, self.inputs.derive
+        identity = self.identity
+        derive = self.inputs.derive
         claims = [self._claim(claim_name(name, ordinal), persistence, shard) for ordinal in range(size) if persistence]
         service = name if identity.architecture == SENTINEL else headless_name(identity.instance)
-        labels, claim = identity.shard_selector(shard), persistence and workloads.claim_spec(persistence, derive)
+        labels = identity.shard_selector(shard)
+        claim = persistence and workloads.claim_spec(persistence, derive)
         return kubernetes.apps.v1.StatefulSet(
             name,
             metadata=identity.metadata(name, shard=shard, annotations=self._storage_annotations(persistence)),
@@ -198,7 +201,8 @@ class Children:
     def backup_claim(self, metadata: ObjectMetaArgsDict, spec: pulumi.Input[Any]) -> pulumi.Resource:
         """Create a PVC that a destroy keeps. `Preflight` does not get it, because it treats each PVC as a member's."""
         opts = self.object_options()
-        opts.retain_on_delete, opts.transformations = True, [self._add_metadata]
+        opts.retain_on_delete = True
+        opts.transformations = [self._add_metadata]
         name = cast("Mapping[str, str]", metadata)["name"]
         return kubernetes.core.v1.PersistentVolumeClaim(name, metadata=metadata, spec=spec, opts=opts)
 
@@ -222,7 +226,8 @@ class Children:
         self, target: str, client_secret: str | None, rotate: pulumi.Input[str | None]
     ) -> list[pulumi.Resource]:
         """Generate the passwords of the system users of `target`, and that of clients if `client_secret` is set."""
-        identity, system_secret = self.identity, system_secret_name(target)
+        identity = self.identity
+        system_secret = system_secret_name(target)
         location = SecretLocation(self.access.connection, identity.namespace, identity.owner, identity.labels())
         for name in filter(None, (client_secret, system_secret)):
             self.preflight.add_object("v1", "Secret", name)

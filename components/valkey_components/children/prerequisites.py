@@ -46,7 +46,9 @@ from .context import Children
 
 def create_services(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
     """Create the Services of all members, and one for each member that outside clients are redirected to."""
-    instance, access, exposed = servers.instance, servers.args.networking.access, set(servers.args.exposed_services)
+    instance = servers.instance
+    access = servers.args.networking.access
+    exposed = set(servers.args.exposed_services)
     services = [
         children.service(headless_name(instance), headless_spec(selector(instance))),
         children.service(instance, service_spec(instance), None if access.is_external else access),
@@ -67,7 +69,8 @@ def create_role_services(children: Children, servers: Servers[Args]) -> list[pul
 
 def create_network_policy(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
     """Create the NetworkPolicy, unless the spec disables it."""
-    args, jobs = servers.args, bool(servers.jobs)
+    args = servers.args
+    jobs = bool(servers.jobs)
     if not args.networking.policy.enabled:
         return []
     spec = servers.derive(
@@ -83,7 +86,8 @@ def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resou
     if tls is None or tls.certificate.issuer_ref is None:
         return []
     args = children.preflight.args
-    name, namespace = tls.secret_of(args.instance), children.identity.namespace
+    name = tls.secret_of(args.instance)
+    namespace = children.identity.namespace
     metadata: Any = children.identity.metadata(name, annotations=NO_WAIT)
     owned = {"labels": children.identity.labels(), "annotations": {OWNER_ANNOTATION: children.identity.owner}}
     spec = pulumi.Output.all(args.tls, namespace, children.added).apply(
@@ -99,7 +103,8 @@ def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resou
 
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
     """Create the ConfigMap with the Pods' code, the ServiceAccount, and what grants or limits its access."""
-    name, opts = agent_name(servers.instance), children.object_options()
+    name = agent_name(servers.instance)
+    opts = children.object_options()
     own = servers.derive(servers.rbac_rules)
     restricted = [rbac.restricted_endpoints_rule(servers.instance)]
     added = children.preflight.restricts_endpoints().apply(lambda is_needed: restricted if is_needed else [])
@@ -116,7 +121,8 @@ def create_agent_resources(children: Children, servers: Servers[Args]) -> list[p
 
 
 def _create_admission_policies(servers: Servers[Args], opts: ResourceOptions) -> list[pulumi.Resource]:
-    namespace, api = pulumi.Output.from_input(servers.args.namespace), kubernetes.admissionregistration.v1
+    namespace = pulumi.Output.from_input(servers.args.namespace)
+    api = kubernetes.admissionregistration.v1
     copies = servers.derive(lambda: [one for spec in servers.connection_secrets for one in spec.namespaces])
     resources: list[pulumi.Resource] = []
     for policy in admission.write_policies(servers.instance, cluster=servers.args.cluster_mode):
@@ -139,10 +145,13 @@ def _create_source_access(children: Children, servers: Servers[Args]) -> list[pu
     The objects are separate from the agents' own Role and NetworkPolicy because of the cutover. Pulumi would update
     those before it, whereas it deletes these only after it has succeeded (ADR 27).
     """
-    source, networking, instance = servers.args.followed_source, servers.args.networking, servers.instance
+    source = servers.args.followed_source
+    networking = servers.args.networking
+    instance = servers.instance
     if source is None:
         return []
-    name, rules = f"{instance}-source", servers.derive(lambda: list(rbac.source_rules(source_config(source))))
+    name = f"{instance}-source"
+    rules = servers.derive(lambda: list(rbac.source_rules(source_config(source))))
     resources = children.role(name, rules, account=agent_name(instance))
     if networking.policy.enabled and networking.policy.egress:
         spec = servers.derive(lambda: source_policy_spec(instance, networking, source.port))
@@ -156,7 +165,8 @@ def create_jobs(
     """Create the CronJobs, their shared objects, and the test of the destination. The Jobs mount `secrets`."""
     if not servers.jobs:
         return []
-    args, admitted = servers.args, children.preflight.admitted
+    args = servers.args
+    admitted = children.preflight.admitted
     shared = [*_create_job_objects(children, servers), *_create_backup_claim(children, servers)]
     opts = children.object_options(*shared, *secrets)
     resources = shared + [
@@ -191,7 +201,9 @@ def _create_backup_claim(children: Children, servers: Servers[Args]) -> list[pul
 
 
 def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    name, policy, jobs = backup_name(servers.instance), servers.args.networking.policy, servers.jobs
+    name = backup_name(servers.instance)
+    policy = servers.args.networking.policy
+    jobs = servers.jobs
     metadata = children.inputs.with_metadata(
         servers.identity.metadata(name),
         "annotations",
@@ -221,7 +233,8 @@ def create_upgrade_backup(
     children: Children, servers: Servers[Args], after: Sequence[pulumi.Resource]
 ) -> list[pulumi.Resource]:
     """Create the resource that takes a backup before a change of version, if the spec asks for one."""
-    args, derive = servers.args, servers.derive
+    args = servers.args
+    derive = servers.derive
     if args.backup is None or not args.backup.before_upgrade:
         return []
     image = derive(lambda: args.server_image)

@@ -21,9 +21,11 @@ def create_workloads(
     """Create the StatefulSet of a shard, or the Deployments of its members. They depend on `after`."""
     if servers.workload_kind is WorkloadKind.DEPLOYMENT:
         return [_create_deployment(children, servers, member, *after) for member in servers.members(shard)]
-    args, declared = servers.args, servers.derive(lambda: pod_template(servers.current_pod(shard)))
+    args = servers.args
+    declared = servers.derive(lambda: pod_template(servers.current_pod(shard)))
     template = children.preflight.admitted(workload_name(servers.instance, 0), declared)
-    name, size = workload_name(servers.instance, shard), 1 + args.replicas
+    name = workload_name(servers.instance, shard)
+    size = 1 + args.replicas
     workload = children.statefulset(
         name, template, *after, size=size, paused=args.paused, persistence=args.persistence, shard=shard
     )

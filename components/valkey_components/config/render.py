@@ -109,7 +109,8 @@ def start_input(args: Settings) -> dict[str, Any] | None:
     """
     if is_supported_release(args.server_image) and not (args.config or args.modules or args.users):
         return None
-    settings, modules = settings_input(args)["restart"], modules_input(args)
+    settings = settings_input(args)["restart"]
+    modules = modules_input(args)
     values = [*chain.from_iterable(modules), *(value for name, value in settings.items() if is_module_setting(name))]
     mounts = [str(mount.get("mountPath")) for mount in args.added_server_mounts] if values else []
     if any(PurePosixPath(value).is_relative_to(mount) for value in values for mount in mounts):
@@ -215,7 +216,8 @@ def grace_period_s(args: Settings) -> int:
 
 def configuration_warnings(args: Settings) -> dict[str, str]:
     """Return the settings that are honored although they are unsafe, as a map from condition reason to message."""
-    actual_s, minimum_s = grace_period_s(args), min_grace_period_s(args)
+    actual_s = grace_period_s(args)
+    minimum_s = min_grace_period_s(args)
     if actual_s >= minimum_s:
         return {}
     return {
@@ -233,7 +235,8 @@ def volume_warning(args: Settings) -> str:
         return ""
     settings = _effective_settings(args)
     data = memory_bytes(settings.get(MAXMEMORY, "0")) or memory_limit(args) or 0
-    uses_aof, uses_rdb = settings["appendonly"] == "yes", bool(settings["save"].strip())
+    uses_aof = settings["appendonly"] == "yes"
+    uses_rdb = bool(settings["save"].strip())
     # By default, an AOF grows to twice its base before it is rewritten. The new file is written next to the old ones.
     copies = 2 * uses_aof + uses_rdb + 1
     if size_bytes(args.persistence.size) >= copies * data:

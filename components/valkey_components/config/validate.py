@@ -100,11 +100,9 @@ def check(config: Mapping[str, str], image: str, *, cluster: bool = True, tls: b
         cluster: Whether the server runs in cluster mode.
         tls: Whether the server accepts only TLS.
     """
-    fixed, settings, newer = (
-        fixed_values(cluster=cluster, tls=tls),
-        catalog_of(image).kinds,
-        is_newer_than_catalog(image),
-    )
+    fixed = fixed_values(cluster=cluster, tls=tls)
+    settings = catalog_of(image).kinds
+    newer = is_newer_than_catalog(image)
     reserved: dict[str, str] = {}
     for name, value in config.items():
         if name == "rename-command" and (commands := _disabled_commands(value)):

@@ -115,8 +115,10 @@ def _secret_rules() -> dict[str, str]:
 
 def _endpoint_slice_rules(instance: str) -> dict[str, str]:
     """Return the rules for the `-rw` and `-ro` slices. An admission policy cannot check an address against a Pod."""
-    labels, is_member_name = "object.metadata.labels", f"name.matches('^{workload_name(instance, 0)}-[0-9]+$')"
-    primary, replicas = primary_service_name(instance), replicas_service_name(instance)
+    labels = "object.metadata.labels"
+    is_member_name = f"name.matches('^{workload_name(instance, 0)}-[0-9]+$')"
+    primary = primary_service_name(instance)
+    replicas = replicas_service_name(instance)
     service = f"(object.metadata.name == '{primary}' ? '{primary}' : '{replicas}')"
     is_own = (
         f"{labels}['{SERVICE_LABEL}'] == {service} && {labels}['{MANAGED_LABEL}'] == '{MANAGER}' "

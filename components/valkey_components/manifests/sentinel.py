@@ -57,7 +57,8 @@ if TYPE_CHECKING:
     )
 
 
-CONFIG, USERS = "sentinel.conf", "sentinel-users.conf"
+CONFIG = "sentinel.conf"
+USERS = "sentinel-users.conf"
 START = "sentinel.sh"
 #: Wrapper around `START` that restarts the Sentinel when its certificate is renewed.
 START_WITH_TLS = "sentinel_tls.sh"
@@ -160,7 +161,8 @@ def pod_template(pods: SentinelPods, revision: str = "") -> PodTemplateSpecArgsD
     It must be deterministic, because any change marks the Pods as outdated. `revision` is the hash of the template
     without one, which an annotation records to identify outdated Pods.
     """
-    args, identity = pods.args, pods.identity
+    args = pods.args
+    identity = pods.identity
     sidecars = [sentinel_exporter(args.exporter, pods.set_name, tls=bool(args.tls))] if args.exporter.enabled else []
     spec: PodSpecArgsDict = {
         **base_pod_spec([_container(pods), *sidecars], grace_s=args.termination_grace_period_s or GRACE_S),

@@ -51,7 +51,9 @@ if TYPE_CHECKING:
 
 Object = dict[str, Any]
 
-_RCLONE_DIR, _CA_DIR, _PVC_DIR = "/opt/rclone", "/etc/storage-ca", "/backups"
+_RCLONE_DIR = "/opt/rclone"
+_CA_DIR = "/etc/storage-ca"
+_PVC_DIR = "/backups"
 _TMP_DIR = "/tmp"  # noqa: S108 - a volume of the Pod
 _RCLONE_IN_IMAGE = "/usr/local/bin/rclone"
 #: Seconds in which a terminating Job deletes its unfinished files.
@@ -149,7 +151,8 @@ def _scheduled(pod: JobPod, backup: Backup, schedule: str | None) -> Object:
 def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None) -> Object:
     """Return the spec of a suspended CronJob. Its Jobs start up to two further Pods, all within `timeout_s` seconds."""
     permanent = {"containerName": JOB_CONTAINER, "operator": "In", "values": [EXIT_PERMANENT]}
-    template, added = job_pod_template(pod), pod.spec.added_metadata
+    template = job_pod_template(pod)
+    added = pod.spec.added_metadata
     job = {
         "backoffLimit": 2,
         **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}),
@@ -172,7 +175,8 @@ def job_pod_template(pod: JobPod) -> Object:
     The Pod may run on the same Kubernetes nodes as the servers, and has their labels, annotations, security context and
     pull Secrets unless `pod.settings` has its own. It has no priority class, so that it preempts nothing.
     """
-    spec, storage = pod.spec, pod.storage
+    spec = pod.spec
+    storage = pod.storage
     parts = [
         _base_part(pod),
         *([_servers_part(pod, pod.user)] if pod.user else []),
@@ -298,7 +302,8 @@ def _bucket_part(pod: JobPod, bucket: BucketAccess) -> Part:
         RCLONE_VARIABLE: f"{_RCLONE_DIR}/rclone",
         CA_FILE_VARIABLE: f"{_CA_DIR}/{CA_FILE}" if bucket.ca_bundle else None,
     }
-    env, mounts = _variables(settings), [_read_only("job-rclone", _RCLONE_DIR)]
+    env = _variables(settings)
+    mounts = [_read_only("job-rclone", _RCLONE_DIR)]
     volumes: list[Object] = [{"name": "job-rclone", "emptyDir": {}}]
     env += [{"name": name, "valueFrom": {"secretKeyRef": asdict(key)}} for name, key in bucket.secret_variables.items()]
     if ca := bucket.ca_bundle:
@@ -314,7 +319,8 @@ def _bucket_part(pod: JobPod, bucket: BucketAccess) -> Part:
 
 
 def _pvc_part(pod: JobPod, pvc: Pvc) -> Part:
-    access, claim = {"readOnly": True} if pod.read_only else {}, pvc.claim_of(pod.identity.instance)
+    access = {"readOnly": True} if pod.read_only else {}
+    claim = pvc.claim_of(pod.identity.instance)
     return Part(
         env=_variables({URL_VARIABLE: storage_path(_PVC_DIR, pvc.path, pod.identity.instance)}),
         mounts=[{"name": "job-storage", "mountPath": _PVC_DIR, **access}],
@@ -324,9 +330,11 @@ def _pvc_part(pod: JobPod, pvc: Pvc) -> Part:
 
 def _scratch_part(pod: JobPod) -> Part:
     """Return the scratch server as a native sidecar, with the image, resources and modules of the servers."""
-    spec, mount = pod.spec, {"name": "job-scratch", "mountPath": scratch.DIRECTORY}
+    spec = pod.spec
+    mount = {"name": "job-scratch", "mountPath": scratch.DIRECTORY}
     config = {name: str(value) for name, value in spec.config.items()}
-    sources, arguments = _module_sources(spec), scratch.server_arguments(config, modules_input(spec))
+    sources = _module_sources(spec)
+    arguments = scratch.server_arguments(config, modules_input(spec))
     server = {
         **base_container(SCRATCH_CONTAINER, spec.server_image, spec.resources),
         "command": ["valkey-server", *arguments],

@@ -83,7 +83,9 @@ def location_of(storage: Destination | None, instance: str) -> str:
 
 
 def _origin_flags(bootstrap: Bootstrap) -> list[str]:
-    backup, rdb, source = bootstrap.backup, bootstrap.rdb, bootstrap.source
+    backup = bootstrap.backup
+    rdb = bootstrap.rdb
+    source = bootstrap.source
     tls = source.tls if source else None
     values = {
         "backup": backup and backup.name,

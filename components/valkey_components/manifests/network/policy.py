@@ -60,7 +60,8 @@ def server_policy_spec(
     This protects the cluster bus, which has no authentication, and the agents' peer API. Members can reach each other
     on any port, so Pods that were created with other ports stay connected. With `jobs`, its Jobs are clients too.
     """
-    members, policy = selector(instance), networking.policy
+    members = selector(instance)
+    policy = networking.policy
     metrics_ports = (EXPORTER_PORT, METRICS_PORT) if exporter else (METRICS_PORT,)
     ingress = [
         *_open_to(policy.clients, CLIENT_PORT),
@@ -130,7 +131,8 @@ def _policy_spec(
     }
     if policy.egress:
         rules: list[Any] = [*egress, *_DNS]
-        spec["policy_types"], spec["egress"] = ["Ingress", "Egress"], rules
+        spec["policy_types"] = ["Ingress", "Egress"]
+        spec["egress"] = rules
     return spec
 
 

@@ -198,10 +198,12 @@ def _problems(spec: Object, settings: PodCustomization) -> Iterator[Problem]:
     for index, volume in enumerate(settings.volumes or ()):
         if volume["name"] in own_volumes:
             yield _problem(("volumes", index, "name"), f"{volume['name']} is a built-in volume; choose another name")
-    built_in, seen = _containers(spec), set[str]()
+    built_in = _containers(spec)
+    seen: set[str] = set()
     for field, items in (("containers", settings.containers), ("initContainers", settings.init_containers)):
         for index, item in enumerate(items or ()):
-            name, path = item["name"], (field, index)
+            name = item["name"]
+            path = (field, index)
             if name in seen:
                 yield _problem((*path, "name"), f"{name} is also listed under containers")
             seen.add(name)
@@ -255,7 +257,8 @@ def _mismatches(path: Path, value: object, hint: Any) -> Iterator[Problem]:
 
 
 def _added_problems(container: Object, built_in: Mapping[str, Object]) -> Iterator[Problem]:
-    name, context = container["name"], as_map(container.get("securityContext"))
+    name = container["name"]
+    context = as_map(container.get("securityContext"))
     if name in CONTAINER_KEYS:
         yield _problem(("name",), f"{name} is reserved, and these Pods have only {', '.join(built_in)}")
     elif not container.get("image"):

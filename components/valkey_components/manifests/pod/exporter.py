@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import ContainerArgsDict, VolumeArgsDict, VolumeMountArgsDict
 
 PORT_NAME = "metrics"
-_VOLUME, _DIRECTORY = "exporter", "/run/exporter"
+_VOLUME = "exporter"
+_DIRECTORY = "/run/exporter"
 _PASSWORD_FILE = f"{_DIRECTORY}/passwords.json"
 
 _ENVIRONMENT = {

@@ -32,7 +32,8 @@ def scheduling_fields(args: Scheduling, identity: Identity, shard: int | None = 
 
     Empty fields are omitted, because even an empty list would change the template and replace all Pods.
     """
-    explicit, peers = args.replaces_default_spread, identity.shard_selector(shard)
+    explicit = args.replaces_default_spread
+    peers = identity.shard_selector(shard)
     fields = {
         "node_selector": dict(args.node_selector or {}),
         "tolerations": _tolerations(args),
@@ -94,7 +95,8 @@ def _affinity(args: Scheduling, shard: Labels) -> Object:
     affinity = dict(args.affinity or {})
     if node_affinity := _node_affinity(args):
         affinity["nodeAffinity"] = node_affinity
-    mode, term = args.modes.get(("node", "shard")), _term(HOST_LABEL, shard)
+    mode = args.modes.get(("node", "shard"))
+    term = _term(HOST_LABEL, shard)
     if mode in WHEN_UNSATISFIABLE:
         key, entry = (_REQUIRED, term) if mode == "Required" else (_PREFERRED, {"weight": 100, "podAffinityTerm": term})
         affinity["podAntiAffinity"] = _appended(affinity.get("podAntiAffinity"), key, entry)
@@ -215,7 +217,8 @@ def _matches(selector: object, labels: Labels) -> bool:
 
 
 def _satisfies(expression: Object, labels: Labels) -> bool:
-    key, values = str(expression.get("key")), _list(expression.get("values"))
+    key = str(expression.get("key"))
+    values = _list(expression.get("values"))
     results = {
         "In": labels.get(key) in values,
         "NotIn": labels.get(key) not in values,

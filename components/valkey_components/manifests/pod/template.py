@@ -149,7 +149,8 @@ TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a di
 TOKEN_LIFETIME_S = 3607
 #: Mount path of the desired state. It only shows the agent that one exists; the agent reads it from the API server.
 DESIRED_STATE_DIR = "/etc/valkey-declared"
-_DESIRED_STATE, _TOKEN = "declared", "agent-api"
+_DESIRED_STATE = "declared"
+_API_VOLUME = "agent-api"
 
 
 def _agent_volumes(instance: str) -> list[VolumeArgsDict]:
@@ -163,7 +164,7 @@ def _agent_volumes(instance: str) -> list[VolumeArgsDict]:
         {"config_map": {"name": desired_state_name(instance), "optional": True}},
         {"config_map": {"name": status_name(instance), "items": [zones], "optional": True}},
     ]
-    return [{"name": _DESIRED_STATE, "projected": {"sources": sources}}, token_volume(_TOKEN)]
+    return [{"name": _DESIRED_STATE, "projected": {"sources": sources}}, token_volume(_API_VOLUME)]
 
 
 def token_volume(name: str) -> VolumeArgsDict:
@@ -235,7 +236,8 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
 
     It must be deterministic, because any change marks the Pods as outdated.
     """
-    instance, args = pod.identity.instance, pod.spec
+    instance = pod.identity.instance
+    args = pod.spec
     agent = _agent_container(pod)
     spec: PodSpecArgsDict = {
         "service_account_name": agent_name(instance),
@@ -276,7 +278,9 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
     startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
     is the only container with credentials for the API server.
     """
-    args, limit, has_volume = pod.spec, memory_limit(pod.spec), pod.spec.persistence is not None
+    args = pod.spec
+    limit = memory_limit(pod.spec)
+    has_volume = pod.spec.persistence is not None
     flags = {AOF_ACL_VARIABLE: has_volume and aof_checks_acl(args.server_image), VOLUME_VARIABLE: has_volume}
     return {
         **base_container(AGENT_CONTAINER, args.agent.image, args.agent.resources),
@@ -315,7 +319,7 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
             {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
             *INSTALLER_MOUNTS,
             {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
-            {"name": _TOKEN, "mount_path": TOKEN_DIR, "read_only": True},
+            {"name": _API_VOLUME, "mount_path": TOKEN_DIR, "read_only": True},
             *([tls.MOUNT] if args.tls else []),
             *pod.agent_mounts,
         ],
