@@ -1,6 +1,8 @@
-"""Rules for the whole suite: every selected test runs, and Hypothesis generates the same examples in every run."""
+"""Rules for the whole suite: every selected test runs, and the examples of Hypothesis can be replayed."""
 
 import gc
+import os
+import secrets
 from collections.abc import Generator
 from typing import TypeVar
 
@@ -9,13 +11,41 @@ from hypothesis import HealthCheck, settings
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
+# Show the compared values for the assertions in support modules too.
+pytest.register_assert_rewrite("tests.agent", "tests.dataplane", "tests.e2e", "tests.integration", "tests.unit")
+
 # Deadlines and the `too_slow` health check depend on the load of the machine, and the database on earlier runs.
 settings.register_profile(
     "quick", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 # `--hypothesis-profile=full` raises the default of 100 examples, and the counts that tests set with `tests.budget`.
-settings.register_profile("full", settings.get_profile("quick"), max_examples=500)
+settings.register_profile("full", settings.get_profile("quick"), max_examples=500, derandomize=False, print_blob=True)
 settings.load_profile("quick")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Choose a fresh seed for the full profile, unless `--hypothesis-seed` or HYPOTHESIS_SEED sets one."""
+    if config.option.hypothesis_profile == "full" and config.option.hypothesis_seed is None:
+        # The xdist workers inherit the variable, and so use the same seed.
+        config.option.hypothesis_seed = os.environ.setdefault("HYPOTHESIS_SEED", str(secrets.randbits(32)))
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    """Print the seed at the start, in case the run is killed."""
+    return _seed_lines(config)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Repeat the seed beside the failures."""
+    for line in _seed_lines(config):
+        terminalreporter.write_line(line)
+
+
+def _seed_lines(config: pytest.Config) -> list[str]:
+    if config.option.hypothesis_profile != "full":
+        return []
+    return [f"replay these examples with HYPOTHESIS_SEED={config.option.hypothesis_seed}"]
 
 
 def pytest_collection_finish() -> None:

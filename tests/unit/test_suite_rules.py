@@ -18,10 +18,22 @@ from tests.budget import examples
 
 def test_settings():
     active = settings(max_examples=examples(quick=3, full=30))
-    assert (active.derandomize, active.database, active.deadline) == (True, None, None)
+    assert (active.derandomize, active.database, active.deadline) == ({derandomize}, None, None)
     assert HealthCheck.too_slow in active.suppress_health_check
     assert active.max_examples == {expected}
 """
+
+RECORDING_PROPERTY = """
+from hypothesis import given, settings, strategies
+from tests.budget import examples
+
+@settings(max_examples=examples(quick=1, full=10))
+@given(value=strategies.randoms(use_true_random=True))
+def test_record(worker_id, value):
+    with open(f"{worker_id}.txt", "a") as file:
+        print(value.random(), file=file)
+"""
+FULL = "--hypothesis-profile=full"
 
 
 def run_pytest(folder: Path, source: str, *options: str) -> subprocess.CompletedProcess[str]:
@@ -64,10 +76,33 @@ def test_skipped_module_fails_the_run(tmp_path: Path) -> None:
     assert "skip and xfail are not allowed" in result.stdout
 
 
-@pytest.mark.parametrize(("options", "expected"), [((), 3), (("--hypothesis-profile=full",), 30)])
-def test_hypothesis_profiles_are_deterministic(tmp_path: Path, options: tuple[str, ...], expected: int) -> None:
-    result = run_pytest(tmp_path, PROPERTY.format(expected=expected), *options)
+@pytest.mark.parametrize(("options", "expected"), [((), 3), ((FULL,), 30)])
+def test_hypothesis_profiles_ignore_load_and_earlier_runs(
+    tmp_path: Path, options: tuple[str, ...], expected: int
+) -> None:
+    result = run_pytest(tmp_path, PROPERTY.format(expected=expected, derandomize=FULL not in options), *options)
     assert result.returncode == pytest.ExitCode.OK, result.stdout
+
+
+def test_full_profile_prints_a_fresh_seed_that_replays_the_examples_of_all_workers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run(name: str, *options: str) -> tuple[str, list[str]]:
+        """Return the printed seed, and the examples of each worker."""
+        folder = tmp_path / name
+        folder.mkdir()
+        result = run_pytest(folder, RECORDING_PROPERTY, FULL, *options)
+        assert result.returncode == pytest.ExitCode.OK, result.stdout
+        (seed,) = re.findall(r"HYPOTHESIS_SEED=(\d+)", result.stdout)
+        return seed, [file.read_text() for file in folder.glob("*.txt")]
+
+    monkeypatch.delenv("HYPOTHESIS_SEED", raising=False)
+    seed, (first_worker, second_worker) = run("parallel", "-n", "2", "--dist", "each")
+    assert first_worker == second_worker
+    _, (fresh,) = run("fresh")
+    assert fresh != first_worker
+    monkeypatch.setenv("HYPOTHESIS_SEED", seed)
+    assert run("replay") == (seed, [first_worker])
 
 
 def test_no_property_test_has_the_same_number_of_examples_in_both_profiles() -> None:
