@@ -1,8 +1,6 @@
 """Entry point of the `valkeyctl` command and of `python -m valkeyctl`."""
 
-import atexit
 import errno
-import gc
 import os
 import sys
 
@@ -13,9 +11,6 @@ _WRITE_ERRORS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO
 
 def main() -> None:
     """Run the CLI. Exit with status 2 on an OSError, because `--exit-code` reserves 1 for an unhealthy instance."""
-    # Most objects are imported classes and functions. Scan them for garbage rarely, and not at the exit.
-    gc.set_threshold(100_000)
-    atexit.register(gc.freeze)
     try:
         try:
             app(prog_name="valkeyctl")

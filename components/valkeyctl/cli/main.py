@@ -1,10 +1,4 @@
-"""The commands, options and exit codes of `valkeyctl`. It needs a kubeconfig, but neither Pulumi nor the stack.
-
-Imports are most of a command's CPU time, so each command imports only what it needs. Importing everything takes 0.8 s,
-compared with 0.15 s for `--help` or a usage error, and 0.6 s for `status`.
-"""
-
-# ruff: noqa: PLC0415
+"""The commands, options and exit codes of `valkeyctl`. It needs a kubeconfig, but neither Pulumi nor the stack."""
 
 from __future__ import annotations
 
@@ -16,13 +10,24 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, cast
+from typing import Annotated, Any, Literal, cast
 
 import typer
 from rich.console import Console
 from rich.text import Text
 
 from valkeyctl.backup.names import LATEST
+from valkeyctl.cli import destination as local
+from valkeyctl.cli.backups import backups_with_progress, console_output, print_backups, print_created, print_verified
+from valkeyctl.cli.collect import FoundInstance, Overview, find_instances, not_found_message, overview, overviews
+from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
+from valkeyctl.cli.destination import LocalBackups
+from valkeyctl.cli.doctor import Level, diagnose, print_findings
+from valkeyctl.cli.load.rebalance import measure, print_proposal, propose
+from valkeyctl.cli.load.sample import connections
+from valkeyctl.cli.load.stack_config import configured_slots, set_slots
+from valkeyctl.cli.load.top import Top, print_load
+from valkeyctl.cli.logs import InstanceLogs, print_log
 from valkeyctl.cli.options import (
     ConfigFile,
     Context,
@@ -39,15 +44,14 @@ from valkeyctl.cli.options import (
     validate_series,
     validate_stack,
 )
+from valkeyctl.cli.report import Report
+from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, camel_case, exit_code_of, print_overviews
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, DEFAULT_NAMESPACE, MAX_SHARDS
+from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.labels import CLUSTER
+from valkeyctl.operations.backup.commands import Backups
 from valkeyctl.version import VERSION
-
-if TYPE_CHECKING:
-    from valkeyctl.cli.collect import FoundInstance, Overview
-    from valkeyctl.cli.destination import LocalBackups
-    from valkeyctl.kube.api.client import Api
-    from valkeyctl.operations.backup.commands import Backups
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
 backup_app = typer.Typer(no_args_is_help=True, help="Create, list, verify and release backups.")
@@ -99,9 +103,6 @@ def status(
 
     Exits with 1 if instances cannot be listed, and otherwise 0. With `--exit-code`, the code reflects their health.
     """
-    from valkeyctl.cli.collect import find_instances, not_found_message, overviews
-    from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, exit_code_of, print_overviews
-
     if watch and exit_code:
         raise typer.BadParameter("--watch does not end, so it cannot be combined with --exit-code.")
 
@@ -140,10 +141,6 @@ def top(
     transport: Transport = "portForward",
 ) -> None:
     """Show the load of each member, the slowest commands and a cluster's busiest slots, until interrupted."""
-    from valkeyctl.cli.load.sample import connections
-    from valkeyctl.cli.load.top import Top, print_load
-    from valkeyctl.cli.tables import camel_case
-
     refreshes = sys.stdout.isatty() and not (once or json_output)
     with _exit_on_error():
         found = _find_one(instance, namespace, kubeconfig, context)
@@ -181,12 +178,6 @@ def rebalance(
     transport: Transport = "portForward",
 ) -> None:
     """Propose a `slots` map that evens out a cluster's load. Nothing changes until `pulumi up` applies it."""
-    from valkeyctl.cli.load.rebalance import measure, print_proposal, propose
-    from valkeyctl.cli.load.sample import connections
-    from valkeyctl.cli.load.stack_config import configured_slots, set_slots
-    from valkeyctl.cli.tables import camel_case
-    from valkeyctl.kube.labels import CLUSTER
-
     with _exit_on_error():
         found = _find_one(instance, namespace, kubeconfig, context)
         if found.architecture != CLUSTER:
@@ -235,9 +226,6 @@ def connect_to_member(
     transport: Transport = "portForward",
 ) -> None:
     """Open an authenticated valkey-cli prompt on the current primary, or forward a local port to it. Needs kubectl."""
-    from valkeyctl.cli.collect import overview
-    from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
-
     if port_forward and command:
         raise typer.BadParameter("--port-forward cannot be combined with a command.")
     with _exit_on_error():
@@ -270,8 +258,6 @@ def logs(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Print the logs of all servers, agents and Sentinels of an instance, merged by time."""
-    from valkeyctl.cli.logs import InstanceLogs, print_log
-
     query = {name: value for name, value in (("sinceSeconds", since), ("tailLines", tail)) if value is not None}
     with _exit_on_error():
         found = _find_one(instance, namespace, kubeconfig, context)
@@ -300,8 +286,6 @@ def doctor(
 
     Changes nothing. Exits with 1 if a check reports an error.
     """
-    from valkeyctl.cli.doctor import Level, diagnose, print_findings
-
     with _exit_on_error():
         findings = list(diagnose(_connect(kubeconfig, context), namespace, storage_class))
     print_findings(findings)
@@ -321,8 +305,6 @@ def report(
     transport: Transport = "portForward",
 ) -> None:
     """Write an archive for a bug report: status, Kubernetes objects, logs and INFO, without Secrets or data."""
-    from valkeyctl.cli.report import Report
-
     path = output or Path(f"{instance}-report-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.tar.gz")
     with _exit_on_error():
         result = Report(_find_one(instance, namespace, kubeconfig, context), transport)
@@ -356,8 +338,6 @@ def create_backup(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Take a backup now and wait for it. Like a scheduled backup, it then deletes those beyond the retention."""
-    from valkeyctl.cli.backups import backups_with_progress, print_created
-
     with _exit_on_error():
         found = _find_one(instance, namespace, kubeconfig, context)
         if found.desired.paused:
@@ -381,8 +361,6 @@ def list_backups(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """List the complete backups in the instance's destination, oldest first."""
-    from valkeyctl.cli.backups import print_backups
-
     with (
         _exit_on_error(),
         _stored_backups(
@@ -406,8 +384,6 @@ def verify_backup(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Check a backup's checksums, and load its files into a scratch server. Exits with 1 if that fails."""
-    from valkeyctl.cli.backups import print_verified
-
     if destination and instance and name == LATEST:  # The only argument is the name of the backup.
         instance, name = None, instance
     with (
@@ -430,8 +406,6 @@ def release_backup(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Accept a drop in size: let retention delete the backup before it, and let `latest` select those after it."""
-    from valkeyctl.cli.backups import backups_with_progress
-
     with _exit_on_error():
         found = _find_one(instance, namespace, kubeconfig, context)
         with backups_with_progress(found.api, found.namespace, instance) as backups:
@@ -450,9 +424,6 @@ def _stored_backups(
     context: str | None,
 ) -> Generator[Backups | LocalBackups]:
     """Yield the backups that the options select. If the instance is gone, the only stack that declares it is used."""
-    from valkeyctl.cli import destination as local
-    from valkeyctl.cli.backups import backups_with_progress, console_output
-
     if bool(instance) == bool(destination) or (destination and config_file):
         raise typer.BadParameter("pass either an instance, optionally with --config-file, or --destination.")
     if instance and config_file is None:
@@ -485,16 +456,12 @@ def _print_json(result: Mapping[str, Any]) -> None:
 
 
 def _connect(kubeconfig: str | None, context: str | None) -> Api:
-    from valkeyctl.kube.api.client import connect
-
     # Retry reads, because an overloaded API server rejects some requests, as it may during an incident.
     return connect(kubeconfig, context).with_retries(_API_RETRY_S)
 
 
 def _find_one(instance: str, namespace: str | None, kubeconfig: str | None, context: str | None) -> FoundInstance:
     """Return the only instance with this name. Raises ValkeyctlError if there is none, or more than one."""
-    from valkeyctl.cli.collect import find_instances, not_found_message
-
     api = _connect(kubeconfig, context)
     found = find_instances(api, namespace, instance)
     if not found:

@@ -23,7 +23,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import AssignmentInputs, InstanceRef
+from valkeyctl.operations.props import AssignmentInputs, InstanceRef, Props, instance_ref_of
 
 #: Seconds to wait for a server's reply in a read-only observation.
 REPLY_TIMEOUT_S = 2.0
@@ -95,6 +95,11 @@ def kube_client(ref: InstanceRef, *, retry_s: float = 0.0) -> Api:
     api = _connected(ref.kubeconfig, ref.context)
     api = api.with_metadata(ref.added_metadata) if ref.added_metadata else api
     return api.with_retries(retry_s) if retry_s else api
+
+
+def client_of(props: Props, *, retry_s: float = 0.0) -> Api:
+    """Return the Kubernetes client for a resource's properties. See `kube_client`."""
+    return kube_client(instance_ref_of(props), retry_s=retry_s)
 
 
 def read_published_state(api: Api, ref: InstanceRef) -> DesiredState | None:

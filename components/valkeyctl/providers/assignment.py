@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 import pulumi
 from pulumi import dynamic
@@ -18,8 +18,16 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.placement.tolerance import tolerance_warning
 from valkeyctl.dataplane.view import Phase
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.compatibility import refuse_newer
+from valkeyctl.kube.records.status import InstanceStatus, read_status
+from valkeyctl.operations.bootstrap.lifecycle import layout_of_backup
+from valkeyctl.operations.bootstrap.preview import preview_bootstrap
+from valkeyctl.operations.drift import read_drift, read_drift_with_timeout
+from valkeyctl.operations.memory.stall import preview_stall
 from valkeyctl.operations.output import preview
+from valkeyctl.operations.pods.agents import check_agents
+from valkeyctl.operations.preflight.immutable import current_layout, planned_inputs
 from valkeyctl.operations.props import (
     CONNECTION_KEYS,
     changed,
@@ -29,15 +37,17 @@ from valkeyctl.operations.props import (
     is_unknown,
     parse_inputs,
 )
+from valkeyctl.operations.scale_in.shards import require_shard_drained
+from valkeyctl.operations.session import client_of
+from valkeyctl.operations.teardown import begin_deletion
+from valkeyctl.operations.topology.cluster import ClusterTopology
+from valkeyctl.operations.topology.replication import ReplicationTopology
+from valkeyctl.operations.topology.source.preview import preview_source
+from valkeyctl.operations.update import update
+from valkeyctl.operations.updater import DriftQuery, Observation, Topology
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
-from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.preflight import InstanceResource, has_downtime
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.records.status import InstanceStatus
-    from valkeyctl.operations.updater import Observation, Topology
-
 
 #: Output that records that the instance has been Ready. The status ConfigMap does too, but it can be deleted.
 _FORMED = "formed"
@@ -72,7 +82,7 @@ class AssignmentProvider(Provider):
         """Log the repair and rollout `steps` of a preview, and warn if a rollout's full syncs would stall writes."""
         for line in steps:
             engine().log_planned(line)
-        if observed.rollout and not engine().in_refresh and (stall := operations().memory.stall.preview_stall(olds)):
+        if observed.rollout and not engine().in_refresh and (stall := preview_stall(olds)):
             engine().warn(stall)
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
@@ -88,7 +98,7 @@ class AssignmentProvider(Provider):
         if news.get("bootstrap") and not (engine().in_refresh or changed(olds, news, _BOOTSTRAP_KEYS)):
             # Unlike `check`, this call has the outputs, which record the finished requests.
             desired = self.topology(olds, news).desired
-            operations().bootstrap.preview.preview_bootstrap(desired, engine(), is_changed=False)
+            preview_bootstrap(desired, engine(), is_changed=False)
         if has_downtime.get(news["owner"]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         for line in (
@@ -121,22 +131,22 @@ class AssignmentProvider(Provider):
 
     def _observe(self, olds: Props, news: Props, moving: SlotSet, *, spec_changed: bool) -> Observation | None:
         """Compare the instance with `news`. Return None if an update follows, and its inputs show all its steps."""
-        drift, in_refresh = operations().drift, engine().in_refresh
-        query = operations().updater.DriftQuery(_is_formed(olds), _revision(news), moving, spec_changed=spec_changed)
+        in_refresh = engine().in_refresh
+        query = DriftQuery(_is_formed(olds), _revision(news), moving, spec_changed=spec_changed)
         refreshed = _last_read.get(requested_urn()) if in_refresh else _last_read.pop(requested_urn(), None)
         if in_refresh and refreshed and not spec_changed:
             return refreshed
         if not spec_changed or news.get("allow_data_loss") or changed(olds, news, self.rollout_keys):
-            return drift.read_drift(self.topology(olds, news), query, was_ready=_is_ready(olds) and not spec_changed)
+            return read_drift(self.topology(olds, news), query, was_ready=_is_ready(olds) and not spec_changed)
         # Any update also repairs drift, which may evict or promote a member.
         if moving or not (olds.get("paused") or news.get("paused") or (refreshed and refreshed.up_to_date)):
-            return drift.read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
+            return read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
         return None
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Return the observed state. If no server responds, keep the resource with the phase Unreachable."""
-        query = operations().updater.DriftQuery(_is_formed(props), _revision(props))
-        observed = operations().drift.read_drift(self.topology(props, props), query, was_ready=_is_ready(props))
+        query = DriftQuery(_is_formed(props), _revision(props))
+        observed = read_drift(self.topology(props, props), query, was_ready=_is_ready(props))
         _last_read[requested_urn()] = observed
         return dynamic.ReadResult(id_, {**props, **observed.outputs})
 
@@ -146,7 +156,7 @@ class AssignmentProvider(Provider):
         Idempotent: it adopts an existing instance, and completes a partly formed one.
         """
         retained = {key: olds[key] for key in _RETAINED_OUTPUTS if key in olds}
-        outputs = operations().update.update(self.topology(olds, news), engine(), formed=_is_formed(olds))
+        outputs = update(self.topology(olds, news), engine(), formed=_is_formed(olds))
         return {**retained, **news, **outputs}
 
     def on_delete(self, props: Props) -> None:
@@ -156,7 +166,7 @@ class AssignmentProvider(Provider):
         now owns the instance.
         """
         _refuse_newer_state(props)
-        operations().teardown.begin_deletion(props, engine(), requested_urn())
+        begin_deletion(props, engine(), requested_urn())
 
 
 def _read_status(props: Props) -> InstanceStatus | None:
@@ -164,7 +174,7 @@ def _read_status(props: Props) -> InstanceStatus | None:
     ref = instance_ref_of(props)
     if not is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
         with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
-            return kube().records.status.read_status(client_of(props), ref.namespace, ref.instance)
+            return read_status(client_of(props), ref.namespace, ref.instance)
     return None
 
 
@@ -175,8 +185,8 @@ def _preview_agents(olds: Props, news: Props) -> bool:
     ref = instance_ref_of(news)
     with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
         api = client_of(news)
-        endpoints = kube().pods.discovery.MemberDiscovery(api, ref.namespace, ref.instance)().values()
-        checks = operations().pods.agents.check_agents(api, ref.namespace, [endpoint.pod for endpoint in endpoints])
+        endpoints = MemberDiscovery(api, ref.namespace, ref.instance)().values()
+        checks = check_agents(api, ref.namespace, [endpoint.pod for endpoint in endpoints])
         for condition in checks.conditions(is_ready=_is_ready(olds)):
             engine().warn(f"{condition.message}.")
         if checks.rejected:
@@ -210,7 +220,7 @@ def _preview_bootstrap(olds: Props, news: Props) -> None:
         pending = ", unless it is complete" if olds else ""
         engine().log_planned(f"run the bootstrap{pending}. Its origin can be checked only when all inputs are known")
         return
-    operations().bootstrap.preview.preview_bootstrap(parse_inputs(news), engine(), is_changed=True)
+    preview_bootstrap(parse_inputs(news), engine(), is_changed=True)
 
 
 def _preview_source(olds: Props, news: Props) -> None:
@@ -218,7 +228,7 @@ def _preview_source(olds: Props, news: Props) -> None:
     if not (olds.get("source") or news.get("source")):
         return
     if not is_unknown(news):
-        operations().topology.source.preview.preview_source(parse_inputs(news, olds), engine())
+        preview_source(parse_inputs(news, olds), engine())
     elif changed(olds, news, ("source",)):
         action = "replicate the source" if news.get("source") else "stop replicating the source, and accept writes"
         engine().log_planned(f"{action}. It can be checked only when all inputs are known")
@@ -257,10 +267,9 @@ class SlotAssignmentProvider(AssignmentProvider):
         """Add the planned slot layout to the inputs, so that the preview shows it."""
         is_provisional = bool(olds.get(_LAYOUT_FROM_BACKUP))
         live = _read_status(news) if is_provisional or not olds.get("layout") else None
-        immutable = operations().preflight.immutable
         known = {} if is_provisional else olds
-        inputs = immutable.planned_inputs(known, news, live)
-        if immutable.current_layout(known, live) is None and (is_provisional or _may_take_layout_of_backup(news)):
+        inputs = planned_inputs(known, news, live)
+        if current_layout(known, live) is None and (is_provisional or _may_take_layout_of_backup(news)):
             inputs[_LAYOUT_FROM_BACKUP] = True
         _warn_of_lost_data(olds, news)
         _preview_bootstrap(olds, inputs)
@@ -269,7 +278,7 @@ class SlotAssignmentProvider(AssignmentProvider):
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired cluster, with what has changed since it was last Ready."""
         new_layout, more_memory = bool(self.moving_slots(olds, news)), preview.has_more_memory(olds, news)
-        return operations().topology.cluster.ClusterTopology(
+        return ClusterTopology(
             replace(parse_inputs(_as_planned(news), olds), layout_changed=new_layout, maxmemory_raised=more_memory)
         )
 
@@ -296,9 +305,9 @@ class SlotAssignmentProvider(AssignmentProvider):
         """Reconcile the cluster, and keep its planned layout. A cluster that was created paused has none yet."""
         if news.get(_LAYOUT_FROM_BACKUP) and olds.get(_PLANNED_LAYOUT):
             # `check` found no status. The layout that the cluster took is also in its outputs.
-            news = operations().preflight.immutable.planned_inputs(_as_planned(olds), news, None)
+            news = planned_inputs(_as_planned(olds), news, None)
         elif news.get(_LAYOUT_FROM_BACKUP) and _may_take_layout_of_backup(news) and not news.get("paused"):
-            layout = operations().bootstrap.lifecycle.layout_of_backup(parse_inputs(news), engine())
+            layout = layout_of_backup(parse_inputs(news), engine())
             news = {**news, "layout": describe_layout(layout)}
         outputs = super().on_update(olds, news)
         return {**outputs, _PLANNED_LAYOUT: news["layout"]} if _is_formed(outputs) else outputs
@@ -346,7 +355,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
 
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired replication group, with the Sentinels that monitored it before."""
-        return operations().topology.replication.ReplicationTopology(parse_inputs(news, olds))
+        return ReplicationTopology(parse_inputs(news, olds))
 
 
 class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignment"):
@@ -382,7 +391,7 @@ class ShardGuardProvider(Provider):
 
     def on_delete(self, props: Props) -> None:
         """Return if the shard can be deleted safely, and otherwise raise ShardStillNeededError. Read-only."""
-        operations().scale_in.shards.require_shard_drained(instance_ref_of(props), int(props["shard"]), engine())
+        require_shard_drained(instance_ref_of(props), int(props["shard"]), engine())
 
 
 class ShardGuard(InstanceResource, module="valkey", name="ShardGuard"):

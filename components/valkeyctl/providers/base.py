@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -14,7 +13,7 @@ from pulumi import dynamic
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.errors import ApiError, ApiUnreachableError, KubeconfigError, KubeError
 from valkeyctl.operations.props import changed
-from valkeyctl.providers.deferred import client_of
+from valkeyctl.operations.session import client_of
 from valkeyctl.providers.pulumi_compat import (
     PulumiCompatError,
     engine,
@@ -113,7 +112,6 @@ class Provider(dynamic.ResourceProvider):
 
         Raises PulumiCompatError if the installed SDK is unsafe to use.
         """
-        gc.set_threshold(100_000)  # Most objects are imported classes and functions, which never become garbage.
         start_provider_process()
 
     def check(self, _olds: Props, news: Props) -> dynamic.CheckResult:

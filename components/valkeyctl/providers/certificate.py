@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from valkeyctl.operations.change import Change
+from valkeyctl.operations.preflight.conflicts import await_issued_certificate
+from valkeyctl.operations.preflight.tls import check_issued_certificate
 from valkeyctl.operations.props import CONNECTION_KEYS, changed
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
 
@@ -17,13 +19,13 @@ class IssuedCertificateProvider(Provider):
     def on_check(self, olds: Props, news: Props) -> Props:
         """Validate a certificate that was issued for the same inputs, so that a preview reports a failed renewal."""
         if olds and not changed(olds, news, self.update_keys):
-            change = operations().change.Change.of(olds, news, engine())
-            operations().preflight.tls.check_issued_certificate(change)
+            change = Change.of(olds, news, engine())
+            check_issued_certificate(change)
         return news
 
     def on_update(self, olds: Props, news: Props) -> Props:
         """Wait for the certificate and validate it. Read-only. Raises like `await_issued_certificate`."""
-        operations().preflight.conflicts.await_issued_certificate(operations().change.Change.of(olds, news, engine()))
+        await_issued_certificate(Change.of(olds, news, engine()))
         return news
 
 

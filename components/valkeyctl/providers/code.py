@@ -4,20 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, owners
+from valkeyctl.operations.session import client_of
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.bundle.archive import code_files, digest_of
-from valkeyctl.providers.deferred import client_of, operations
 from valkeyctl.providers.pulumi_compat import engine
-
-if TYPE_CHECKING:
-    from valkeyctl.operations.pods.code import CodeStore
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -84,7 +81,7 @@ class PodCodeProvider(Provider):
 
 def _store(olds: Props, news: Props, *, retry_s: float = 0.0) -> CodeStore:
     api = client_of(news, retry_s=retry_s)
-    return operations().pods.code.CodeStore(api, news["namespace"], news["family"], owners(olds, news))
+    return CodeStore(api, news["namespace"], news["family"], owners(olds, news))
 
 
 def _has_drifted(outputs: Props) -> bool:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from valkeyctl.operations.backup.upgrade import try_destination
 from valkeyctl.operations.props import instance_ref_of
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
 
@@ -17,7 +17,7 @@ class BackupDestinationProvider(Provider):
 
     def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Test the destination in a Job. Idempotent. Raises like `Backups.check_destination`."""
-        operations().backup.upgrade.try_destination(instance_ref_of(news), engine())
+        try_destination(instance_ref_of(news), engine())
         return news
 
 

@@ -7,9 +7,10 @@ from contextlib import suppress
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.operations.change import Change, parse_preflight
+from valkeyctl.operations.downtime import is_pending, stop_and_resume
 from valkeyctl.operations.props import is_unknown
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
 
@@ -23,13 +24,13 @@ class DowntimeProvider(Provider):
             return dynamic.DiffResult(changes=False)
         with suppress(ValkeyctlError):  # The update reports the error if it persists.
             if not is_unknown(news):
-                desired = operations().change.parse_preflight(news)
-                return dynamic.DiffResult(changes=operations().downtime.is_pending(desired))
+                desired = parse_preflight(news)
+                return dynamic.DiffResult(changes=is_pending(desired))
         return dynamic.DiffResult(changes=True)
 
     def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Stop the Pods if they conflict with the inputs. Resumable. Raises like `stop_and_resume`."""
-        operations().downtime.stop_and_resume(operations().change.Change.of({}, news, engine()))
+        stop_and_resume(Change.of({}, news, engine()))
         return news
 
 

@@ -11,9 +11,11 @@ from pulumi import dynamic
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import sentinel_set_name
+from valkeyctl.kube.pods.discovery import SentinelDiscovery
+from valkeyctl.operations.namespaces import delete_namespace, ensure_namespace, removed_instances
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown
+from valkeyctl.operations.session import client_of
 from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
-from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.pulumi_compat import engine
 
 
@@ -65,7 +67,7 @@ class NamespaceProvider(Provider):
         ref = instance_ref_of(news)
         previous = [str(olds["owner"])] if olds.get("owner") else []
         api = client_of(news, retry_s=WRITE_RETRY_S)
-        operations().namespaces.ensure_namespace(
+        ensure_namespace(
             api, ref.namespace, ref.owner, engine(), previous=previous, previous_metadata=olds.get("added_metadata")
         )
         return news
@@ -73,7 +75,7 @@ class NamespaceProvider(Provider):
     def on_delete(self, props: Props) -> None:
         """Delete the namespace if this stack owns it and nothing in it must be kept. Otherwise log the reason."""
         ref = instance_ref_of(props)
-        if message := operations().namespaces.delete_namespace(client_of(props), ref.namespace, ref.owner, engine()):
+        if message := delete_namespace(client_of(props), ref.namespace, ref.owner, engine()):
             engine().info(message)
 
 
@@ -83,7 +85,7 @@ def _lacks_sentinels(props: Props, owner: str) -> bool:
     if is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
         return False
     try:
-        sentinels = kube().pods.discovery.SentinelDiscovery(client_of(props), ref.namespace, sentinel_set_name(owner))
+        sentinels = SentinelDiscovery(client_of(props), ref.namespace, sentinel_set_name(owner))
         return sentinels.workload() is None
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return False
@@ -95,7 +97,7 @@ def _removed_instances(props: Props) -> dict[str, str]:
     if desired is None or is_unknown([desired, ref.namespace, ref.context, ref.kubeconfig]):
         return {}
     try:
-        return operations().namespaces.removed_instances(client_of(props), ref.namespace, ref.owner, desired)
+        return removed_instances(client_of(props), ref.namespace, ref.owner, desired)
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return {}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pulumi
 from pulumi import dynamic
@@ -13,13 +13,12 @@ from valkeyctl.dataplane.auth.acl import DEFAULT, EXPORTER, INSTANCE_USERS, SENT
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.objects import owner_of, path_of
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
+from valkeyctl.kube.secrets import check_secret_owner, ensure_passwords, has_key
+from valkeyctl.operations.auth.rotation import PasswordRotation, is_rotation_due
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown, owners
+from valkeyctl.operations.session import client_of
 from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
-from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.pulumi_compat import engine
-
-if TYPE_CHECKING:
-    from valkeyctl.operations.auth.rotation import PasswordRotation
 
 
 class PasswordProvider(Provider):
@@ -31,7 +30,7 @@ class PasswordProvider(Provider):
     def on_check(self, olds: Props, news: Props) -> Props:
         """Reject an existing Secret of another owner, as early as the preview."""
         if not is_unknown(news) and (secret := _read_secret(news)) is not None:
-            kube().secrets.check_secret_owner(secret, *owners(olds, news))
+            check_secret_owner(secret, *owners(olds, news))
         return news
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
@@ -46,7 +45,7 @@ class PasswordProvider(Provider):
 
     def is_outdated(self, secret: dict[str, Any] | None, props: Props) -> bool:
         """Return whether the Secret lacks a password."""
-        return not all(kube().secrets.has_key(secret, key) for key in props["keys"])
+        return not all(has_key(secret, key) for key in props["keys"])
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
@@ -80,7 +79,7 @@ def _generate_missing(olds: Props, news: Props) -> bool:
     """Generate the passwords that the Secret lacks, and return whether there were any."""
     ref = instance_ref_of(news)
     labels = {str(key): str(value) for key, value in (news.get("labels") or {}).items()}
-    return kube().secrets.ensure_passwords(
+    return ensure_passwords(
         client_of(news, retry_s=WRITE_RETRY_S),
         ref.namespace,
         str(news["secret_name"]),
@@ -126,7 +125,7 @@ class SystemPasswordsProvider(PasswordProvider):
         if super().is_outdated(secret, props):
             engine().log_planned(f"generate the missing passwords of Secret {props['secret_name']}")
             return True
-        if due := operations().auth.rotation.is_rotation_due(secret, props.get("rotate")):
+        if due := is_rotation_due(secret, props.get("rotate")):
             system_users = SENTINEL_SET_USERS if props.get("sentinels") else INSTANCE_USERS
             users = [*([DEFAULT] if props.get("client_secret") else []), *system_users]
             # The Sentinels' `default` is not the user that applications authenticate as.
@@ -148,7 +147,7 @@ class SystemPasswordsProvider(PasswordProvider):
 
 def _rotation_of(props: Props) -> PasswordRotation:
     ref = instance_ref_of(props)
-    return operations().auth.rotation.PasswordRotation(
+    return PasswordRotation(
         client_of(props, retry_s=WRITE_RETRY_S),
         ref.transport,
         ref.namespace,

@@ -7,20 +7,22 @@ import json
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.pods.mutations import with_mutations
+from valkeyctl.operations.change import Change, parse_preflight
+from valkeyctl.operations.leftovers import delete_leftovers
+from valkeyctl.operations.preflight import chain
+from valkeyctl.operations.preflight.lost import is_lost
+from valkeyctl.operations.preflight.preview import preview
+from valkeyctl.operations.preparation.sequence import prepare_creation, prepare_update
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
-from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
-
-if TYPE_CHECKING:
-    from valkeyctl.operations.change import Change
 
 T = TypeVar("T")
 
@@ -57,7 +59,8 @@ _UPDATE_KEYS = (
 class PreflightProvider(Provider):
     """The provider of Preflight. Pulumi pickles it by reference, so its import path must not change.
 
-    `CHAIN` in `operations/preflight/chain.py` lists what each call does.
+    The checks are in `operations/preflight/`, and change nothing. Only `create` and `update` continue with
+    `operations/preparation/`.
     """
 
     one_per_instance = True
@@ -69,7 +72,7 @@ class PreflightProvider(Provider):
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
         change = _change(olds, news)
-        observed = operations().preflight.chain.check(change)
+        observed = chain.check(change)
         if observed is None:
             observed = {key: olds[key] for key in ("mutations", "restricted_endpoints") if key in olds}
         else:
@@ -85,31 +88,32 @@ class PreflightProvider(Provider):
         replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
         if not replaces and not is_unknown(news):
-            differs |= operations().preflight.preview.preview(_change(olds, news))
+            differs |= preview(_change(olds, news))
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Record whether the instance is lost."""
-        if (outputs := operations().change.parse_preflight(props)).lost is not None:
-            props = {**props, "lost": operations().preflight.steps.is_lost(outputs)}
+        if (outputs := parse_preflight(props)).lost is not None:
+            props = {**props, "lost": is_lost(outputs)}
         return dynamic.ReadResult(id_, props)
 
     def on_create(self, props: Props) -> dynamic.CreateResult:
         """Repeat the ownership and certificate checks, and prepare the objects for the first write."""
-        chain, change = operations().preflight.chain, _change({}, props)
+        change = _change({}, props)
         chain.run(chain.CREATE, change)
+        prepare_creation(change)
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", _outputs(props, change))
 
     def on_update(self, olds: Props, news: Props) -> Props:
         """Repeat the checks of `on_create`, and prepare the servers for a scale-in, pause or resume."""
-        chain, change = operations().preflight.chain, _change(olds, news)
+        change = _change(olds, news)
         chain.run(chain.UPDATE, change)
+        prepare_update(change)
         return _outputs(news, change)
 
     def on_delete(self, props: Props) -> None:
         """Delete what remains of the instance after all its other resources are gone, except for PVCs. Idempotent."""
-        chain = operations().preflight.chain
-        chain.run(chain.DELETE, _change({}, props))
+        delete_leftovers(_change({}, props))
 
 
 def _outputs(news: Props, change: Change) -> Props:
@@ -117,7 +121,7 @@ def _outputs(news: Props, change: Change) -> Props:
 
 
 def _change(olds: Props, news: Props) -> Change:
-    return operations().change.Change.of(olds, news, engine(), is_in_state=urns.is_in_state(requested_urn()))
+    return Change.of(olds, news, engine(), is_in_state=urns.is_in_state(requested_urn()))
 
 
 @dataclass(frozen=True, kw_only=True)

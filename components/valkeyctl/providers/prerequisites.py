@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from valkeyctl.operations.props import CONNECTION_KEYS, instance_ref_of
+from valkeyctl.operations.teardown import wait_for_pods_to_stop
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
 
@@ -17,7 +17,7 @@ class PrerequisiteGuardProvider(Provider):
 
     def on_delete(self, props: Props) -> None:
         """Wait for the Pods of a destroyed instance to stop, as long as they make progress. Idempotent."""
-        operations().teardown.wait_for_pods_to_stop(instance_ref_of(props), engine())
+        wait_for_pods_to_stop(instance_ref_of(props), engine())
 
 
 class PrerequisiteGuard(InstanceResource, module="valkey", name="PrerequisiteGuard"):

@@ -7,7 +7,7 @@ from typing import Any
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.operations.props import CONNECTION_KEYS, InstanceRef, Props, instance_ref_of, is_unknown
-from valkeyctl.providers.deferred import operations
+from valkeyctl.operations.session import api_server_of, kube_client
 
 UNAUTHORIZED = 401
 
@@ -55,13 +55,13 @@ def connection_key(props: Props) -> ConnectionKey:
 
 
 def _server_of(connection: ConnectionKey) -> str:
-    return operations().session.api_server_of(_location(connection))
+    return api_server_of(_location(connection))
 
 
 def _credentials_rejected(connection: ConnectionKey) -> bool:
     """Return whether the connection is unusable: the API server returns 401, or a non-API error occurs."""
     try:
-        operations().session.kube_client(_location(connection)).get("/version")
+        kube_client(_location(connection)).get("/version")
     except ApiError as error:
         return error.status == UNAUTHORIZED
     except ValkeyctlError:  # For example, a credential plugin has failed.

@@ -9,8 +9,8 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
+from valkeyctl.operations.rollout.sentinels import preview_sentinel_rollout, roll_out_sentinels
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
-from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.preflight import has_downtime
 from valkeyctl.providers.pulumi_compat import engine
 
@@ -57,7 +57,7 @@ class SentinelMonitorProvider(Provider):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         spec_changed = bool(changed(olds, news, DECLARED_KEYS))
         # `Preflight` previews a resume.
-        lines = [] if olds.get("paused") else operations().rollout.sentinels.preview_sentinel_rollout(news)
+        lines = [] if olds.get("paused") else preview_sentinel_rollout(news)
         for line in lines:
             engine().log_planned(line)
         return dynamic.DiffResult(changes=spec_changed or bool(lines), replaces=replaces)
@@ -68,7 +68,7 @@ class SentinelMonitorProvider(Provider):
         Outdated Pods are replaced one at a time, each while the others have a quorum for every monitored name. Raises
         BlockedError, DeadlineExceededError, ReconcileInterruptedError, SecretMissingError, or API errors.
         """
-        operations().rollout.sentinels.roll_out_sentinels(news, engine())
+        roll_out_sentinels(news, engine())
         return news
 
 

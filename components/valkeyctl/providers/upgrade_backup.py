@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from pulumi import dynamic
 
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.operations.backup.upgrade import (
+    PendingUpgrade,
+    UpgradeTarget,
+    back_up_before,
+    pending_upgrade,
+    require_backup_possible,
+)
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
+from valkeyctl.operations.session import API_RETRY_S, client_of
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.deferred import client_of, operations
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
-    from valkeyctl.operations.backup.upgrade import PendingUpgrade
-
 
 _UPDATE_KEYS = ("namespace", "instance", "image", *CONNECTION_KEYS)
 
@@ -31,7 +33,7 @@ class UpgradeBackupProvider(Provider):
         `diff` cannot log it, because it is skipped when the same update adds `backup` and changes the version.
         """
         if upgrade := _planned_upgrade(news):
-            operations().backup.upgrade.require_backup_possible(
+            require_backup_possible(
                 instance_ref_of(news),
                 upgrade,
                 shards=int(news.get("shards") or 1),
@@ -47,16 +49,16 @@ class UpgradeBackupProvider(Provider):
 
     def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Take a backup if an upgrade is about to begin. Resumable. Raises like `back_up_before`."""
-        api = client_of(news, retry_s=operations().session.API_RETRY_S)
+        api = client_of(news, retry_s=API_RETRY_S)
         ref, timeout_s = instance_ref_of(news), float(news["timeout_s"])
         if upgrade := _pending_upgrade(api, news):
-            operations().backup.upgrade.back_up_before(upgrade, api, ref, engine(), stall_timeout_s=timeout_s)
+            back_up_before(upgrade, api, ref, engine(), stall_timeout_s=timeout_s)
         return news
 
 
 def _pending_upgrade(api: Api, props: Props) -> PendingUpgrade | None:
-    target = operations().backup.upgrade.UpgradeTarget(str(props["image"]), str(props.get("version") or ""))
-    return operations().backup.upgrade.pending_upgrade(api, instance_ref_of(props), target)
+    target = UpgradeTarget(str(props["image"]), str(props.get("version") or ""))
+    return pending_upgrade(api, instance_ref_of(props), target)
 
 
 def _planned_upgrade(props: Props) -> PendingUpgrade | None:

@@ -19,7 +19,7 @@ from tests.unit.providers.instance import props
 from valkeyctl.dataplane.errors import ChangeRefusedError, ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.operations.config.dry_run import ConfigRejectedError
-from valkeyctl.operations.preflight import trial
+from valkeyctl.operations.preparation import trial
 from valkeyctl.providers.preflight import PreflightProvider
 
 

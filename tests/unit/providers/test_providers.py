@@ -441,7 +441,7 @@ def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, mon
     template = {"metadata": {"name": "t", "namespace": "valkey", "uid": "1"}, "spec": {"jobTemplate": job}}
     monkeypatch.setattr("valkeyctl.operations.bootstrap.lifecycle.read_template", lambda *_: template)
     monkeypatch.setattr("valkeyctl.operations.bootstrap.lifecycle.run_job", lambda *_, **__: result)
-    monkeypatch.setattr("valkeyctl.operations.update.update", lambda *_, **__: {"formed": True})
+    monkeypatch.setattr("valkeyctl.providers.assignment.update", lambda *_, **__: {"formed": True})
     provider, news = SlotAssignmentProvider(), props(fake, **INPUTS, bootstrap={"origin": "o", "backup": "latest"})
     inputs = provider.on_check({}, news)
     outputs = provider.on_update({}, inputs)

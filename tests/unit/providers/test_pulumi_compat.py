@@ -1,7 +1,6 @@
 """Tests of `pulumi_compat`, mostly against the real server for dynamic providers and a fake engine."""
 
 import ast
-import json
 import re
 import subprocess
 import sys
@@ -262,9 +261,3 @@ def test_only_pulumi_compat_uses_pulumi_internals() -> None:
     users = {file: used for file in files if (used := internals_used(file.read_text()))}
     assert users.pop(Path(pulumi_compat.__file__).resolve())
     assert users == {}
-
-
-def test_importing_the_providers_does_not_import_the_kubernetes_client() -> None:
-    code = "import sys, json, valkeyctl.providers; print(json.dumps(list(sys.modules)))"
-    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert "kubernetes" not in json.loads(done.stdout)

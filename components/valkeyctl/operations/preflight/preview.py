@@ -14,7 +14,7 @@ from valkeyctl.dataplane.model import Member, join_names, one_line
 from valkeyctl.kube.labels import FAILOVER, REPLICA
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.pause import describe_pause
-from valkeyctl.operations.preflight import steps, storage, trial, volumes
+from valkeyctl.operations.preflight import lost, storage, temporary, volumes
 from valkeyctl.operations.scale_in.replicas import preview_scale_in
 
 _RULE = re.compile(r"\(.*?\)(?= |$)|\S+")
@@ -35,7 +35,7 @@ def preview(change: Change) -> bool:
     if new.has_servers:
         changes += describe_changes(change)
         pending += filter(None, (*preview_scale_in(new), describe_pause(new)))
-        if is_lost := change.old.lost is not None and steps.is_lost(new):
+        if is_lost := change.old.lost is not None and lost.is_lost(new):
             change.engine.log_planned(_RECREATE_LOST, warn=True)
     for line in (*changes, *pending):
         change.engine.log_planned(line)
@@ -51,7 +51,7 @@ def _preview_volumes(change: Change) -> list[str]:
         lines = (
             *(plan.describe() for plan in plans),
             *(f"resize {line}" for line in storage.describe_resizes(resizes)),
-            trial.describe_temporary_replicas(trial.temporary_replicas(change)),
+            temporary.describe_temporary_replicas(temporary.temporary_replicas(change)),
         )
         return list(filter(None, lines))
     return []

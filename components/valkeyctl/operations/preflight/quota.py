@@ -17,7 +17,7 @@ from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.operations.change import Change
-from valkeyctl.operations.preflight.trial import temporary_replicas
+from valkeyctl.operations.preflight.temporary import temporary_replicas
 from valkeyctl.operations.preflight.volumes import plan_volumes
 from valkeyctl.operations.rollout.interim import has_temporary_replica
 

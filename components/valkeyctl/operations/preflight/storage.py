@@ -100,15 +100,6 @@ def larger_claims(change: Change) -> dict[str, str]:
     }
 
 
-def resize_claims(change: Change) -> None:
-    """Request the size in the spec for the `pending_resizes`, without waiting for the volumes to grow. Idempotent."""
-    resizes = pending_resizes(change)
-    for claim, size in resizes.items():
-        change.new.retrying_api.merge(claim.path, {"spec": _size_spec(size)})
-    for line in describe_resizes(resizes):
-        change.engine.info(f"resized {line}")
-
-
 def describe_resizes(resizes: Mapping[Claim, str]) -> list[str]:
     """Return a phrase such as "3 PVCs from 1Gi to 2Gi" for each pair of sizes."""
     counts = Counter((claim.size, size) for claim, size in resizes.items())
@@ -225,14 +216,14 @@ def _dry_run_resize(api: Api, claims: Sequence[Claim], size: str, *, grows: bool
     """Return the API server's objection to giving each PVC the `size`, or "" if it has none."""
     # If the dry run is unavailable, allow growth, whose failure the update would report, and refuse shrinking.
     fallback = "" if grows else "a dry run is unavailable, so the new size cannot be verified"
-    refusals = (_dry_run_patch(api, one.path, _size_spec(size), if_unavailable=fallback) for one in claims)
+    refusals = (_dry_run_patch(api, one.path, size_spec(size), if_unavailable=fallback) for one in claims)
     if refusal := next(filter(None, refusals), ""):
         return refusal
     if not grows or len(claims) < 2:
         return ""
     # Each PVC may fit the quota while all together do not. Some would then grow irreversibly, so test the total.
     growth = sum(quantity(size) - quantity(claim.size) for claim in claims)
-    total_refusal = _dry_run_patch(api, claims[0].path, _size_spec(str(int(quantity(claims[0].size) + growth))))
+    total_refusal = _dry_run_patch(api, claims[0].path, size_spec(str(int(quantity(claims[0].size) + growth))))
     return total_refusal if "exceeded quota" in total_refusal else ""
 
 
@@ -256,13 +247,14 @@ def _paths(new: PreflightInputs, objects: Collection[ObjectRef], kind: str, *, f
     return [kind_path(version, kind, new.namespace, name) for name in names]
 
 
-def _size_spec(size: str) -> Object:
+def size_spec(size: str) -> Object:
+    """Return the part of a PVC's spec that requests `size`."""
     return {"resources": {"requests": {"storage": size}}}
 
 
 def _spec(desired: Storage) -> Object:
     class_name = desired.storage_class
-    return {**_size_spec(desired.size), **({"storageClassName": class_name} if class_name else {})}
+    return {**size_spec(desired.size), **({"storageClassName": class_name} if class_name else {})}
 
 
 def _desired_claim_template(desired: Storage, template: Object) -> Object:

@@ -1,6 +1,6 @@
-"""The checks, the preview and the preparation of a change that adds, removes or replaces volumes (ADR 32).
+"""The checks and the preview of a change that adds, removes or replaces volumes (ADR 32).
 
-`Preflight` compares the new `persistence` with the previous one, and marks the PVCs that no longer match. The marks
+The plan compares the new `persistence` with the previous one, and `mark_outdated` marks the PVCs that differ. The marks
 outlive the run, and the rollout acts only on them: a PVC that an autoscaler has expanded differs from the spec too.
 Functions that send requests raise KubeError.
 """
@@ -238,12 +238,3 @@ def _refuse_unless_retainable(plan: VolumePlan, new: PreflightInputs) -> None:
             cause=error.cause,
             remedy="Grant `patch` on `persistentvolumes`, or set `reclaimPolicy: Delete` for this `pulumi up`.",
         ) from error
-
-
-def mark_outdated(change: Change) -> None:
-    """Mark the outdated PVCs with the new storage, and unmark the others, as after a revert. Idempotent."""
-    api = change.new.retrying_api
-    for plan in plan_volumes(change):
-        for claim in plan.claims:
-            mark = str(plan.after) if claim in plan.outdated else None
-            api.merge(claim.path, {"metadata": {"annotations": {OUTDATED_ANNOTATION: mark}}})

@@ -14,7 +14,7 @@ from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import storage_inputs
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.operations.preflight.pod_templates import PodRejectedError
-from valkeyctl.operations.preflight.steps import delete_replaced_budgets
+from valkeyctl.operations.preparation.objects import delete_replaced_budgets
 from valkeyctl.providers.preflight import PreflightProvider
 
 TEMPLATE: Object = {

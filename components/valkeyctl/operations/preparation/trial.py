@@ -10,11 +10,11 @@ import json
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ChangeRefusedError
-from valkeyctl.dataplane.model import Member, join_names, pod_name
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
@@ -22,67 +22,20 @@ from valkeyctl.kube.api.objects import AddedMetadata, Object
 from valkeyctl.kube.labels import DATA_VOLUME, SHARD_LABEL
 from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
 from valkeyctl.kube.pods.state import creation_error, pod_state_of
-from valkeyctl.kube.pods.volumes import claim_name, read_claims
-from valkeyctl.kube.pods.workloads import revision_of
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pods.jobs import follow_job, pods_of, temporary_job
 from valkeyctl.operations.pods.watch import stuck_timeout_s
-from valkeyctl.operations.preflight.tls import check_certificates
+from valkeyctl.operations.preflight.temporary import temporary_replicas
 from valkeyctl.operations.preflight.volumes import plan_volumes
-from valkeyctl.operations.rollout.interim import IN_PLACE_REMEDY, has_temporary_replica
+from valkeyctl.operations.rollout.interim import IN_PLACE_REMEDY
 
 _POLL_S = 0.3
 _CLEANUP_TIMEOUT_S = 20.0
 #: The fields of a Pod spec that decide whether it is admitted, and which Kubernetes nodes it may use.
 _ADMISSION_FIELDS = ("securityContext", "imagePullSecrets", "nodeSelector", "tolerations", "affinity")
 _SMALL = {"cpu": "50m", "memory": "32Mi"}
-
-
-def temporary_replicas(change: Change) -> list[Member]:
-    """Return the temporary replicas that the update will add. Read-only.
-
-    Raises ChangeRefusedError if one would start on a retained PVC.
-    """
-    old, new = change.old, change.new
-    if not new.may_add_replica:
-        return []
-    status = new.read_status()
-    if status is None or not status.formed or has_temporary_replica(status):
-        return []
-    discovery = new.discovery
-    running = {endpoint.pod for member, endpoint in discovery().items() if member.ordinal == 0}
-    revisions = {revision_of(pod) for pod in discovery.pods() if pod["metadata"]["name"] in running}
-    replaces_volumes = running and any(plan.holds_data and plan.provisions for plan in plan_volumes(change))
-    if revisions <= {new.workload_revision} and not replaces_volumes:
-        return []
-    members = [Member(shard, 1) for shard in range(new.shards or 1)]
-    claims = read_claims(new.api, new.namespace) if old.storage.size or new.storage.size else {}
-    # The PVC of a replica that this update removes is not stale.
-    names = {claim_name(pod_name(new.instance, member)) for member in members} - {claim.name for claim in old.claims}
-    if stale := sorted(name for name in names if name in claims and not claims[name].temporary):
-        raise ChangeRefusedError(
-            f"cannot add a temporary replica on PVC {join_names(stale)}",
-            where="replicas",
-            cause="it was retained from a former replica, and its data would be overwritten",
-            remedy=f"Run `kubectl -n {new.namespace} delete pvc {' '.join(stale)}`. {IN_PLACE_REMEDY}",
-        )
-    return members
-
-
-def check_temporary_replicas(change: Change) -> None:
-    """Raise ChangeRefusedError if the temporary replicas could not use their PVCs or the certificate. Read-only."""
-    tls = change.new.tls
-    if temporary_replicas(change) and tls and not tls.issuer:
-        names = tuple(name.replace("-0.", "-1.", 1) for name in tls.members)
-        check_certificates(change, replace(tls, members=names, services=()))
-
-
-def describe_temporary_replicas(members: Sequence[Member]) -> str:
-    """Return the preview line, or "" if there are no such members."""
-    noun = "temporary replicas" if len(members) > 1 else "temporary replica"
-    return f"add {noun} {join_names([str(one) for one in members])} for the rollout (full sync)" if members else ""
 
 
 @dataclass(frozen=True)
