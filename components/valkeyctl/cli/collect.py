@@ -232,6 +232,7 @@ class Overview:
         source: The server outside the instance that it replicates, or None.
         backup: The last good backup, or None if the instance has no backups.
         empty_restart: The warning that a shard has restarted without its data, or "".
+        lost_writes: The warning that acknowledged writes were lost, or "".
         advisories: A warning for each vulnerable release that a server or Sentinel reports.
     """
 
@@ -257,6 +258,7 @@ class Overview:
     source: SourceOverview | None = None
     backup: BackupOverview | None = None
     empty_restart: str = ""
+    lost_writes: str = ""
     advisories: Sequence[str] = ()
 
 
@@ -332,6 +334,7 @@ def _recorded(found: FoundInstance) -> Overview:
         last_failover=status.history.last_change,
         backup=backup_overview(found.api, found.namespace, found.instance, status),
         empty_restart=status.empty_restart_warning,
+        lost_writes=status.lost_writes_warning,
     )
 
 

@@ -163,6 +163,8 @@ def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
         lines.append((f"{heading}: {overview.failure}", "red"))
     if overview.empty_restart:
         lines.append((overview.empty_restart, "red"))
+    if overview.lost_writes:
+        lines.append((overview.lost_writes, "red"))
     if overview.backup:
         lines += [(line, "red") for line in overview.backup.warnings(overview.namespace, overview.instance)]
     lines += [(line, "yellow") for line in overview.advisories]

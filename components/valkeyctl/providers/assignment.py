@@ -196,10 +196,12 @@ def _preview_agents(olds: Props, news: Props) -> bool:
 
 
 def _warn_of_lost_data(olds: Props, news: Props) -> None:
-    """Warn of an empty restart or a backup that shrank. This is part of `check`, which every run calls."""
+    """Warn of lost data or a backup that shrank. This is part of `check`, which every run calls."""
     status = _read_status(news) if olds else None
     if status and status.empty_restart_warning:
         engine().warn(status.empty_restart_warning)
+    if status and status.lost_writes_warning:
+        engine().warn(status.lost_writes_warning)
     if status and status.shrunk_from and news.get("backup_location"):
         engine().warn(
             f"the last backup is flagged SHRUNK, so a restore of `latest` is refused. Backup {status.shrunk_from[-1]} "

@@ -31,6 +31,7 @@ from valkeyctl.kube.labels import (
     status_name,
 )
 from valkeyctl.kube.records.bootstrap import BootstrapRecord
+from valkeyctl.kube.records.data_loss import LOSS_WARNING_S, LostWrites
 from valkeyctl.kube.records.desired_state import (
     DesiredState,
     delete_desired_state,
@@ -45,7 +46,6 @@ if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
 
 _MAX_STEPS_KEPT = 100
-_EMPTY_RESTART_WARNING_S = 24 * 3600
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.
 ORIGINAL_STATUS: Mapping[str, str] = {"original": "true"}
 #: Release 0.2 wrote these to the status, where they count until a Job writes them again.
@@ -164,6 +164,7 @@ class InstanceStatus:
         held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
         empty_restart: When a shard last restarted without data, and the last backup before that or "". Only
             `write_empty_restart` writes it.
+        lost_writes: The last known loss of acknowledged writes. Only `write_lost_writes` writes it.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
         source: The position of the data in the stream of the source. Only `write_source` writes it.
     """
@@ -192,6 +193,7 @@ class InstanceStatus:
     held_backups: tuple[str, ...] = field(default=(), compare=False)
     last_verification: BackupEvent | None = field(default=None, compare=False)
     empty_restart: BackupEvent | None = field(default=None, compare=False)
+    lost_writes: LostWrites | None = field(default=None, compare=False)
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
     original: bool = field(default=False, compare=False)
     kubernetes_cluster: str = field(default="", compare=False)
@@ -214,6 +216,11 @@ class InstanceStatus:
         return tuple(name for name in self.held_backups if self.last_backup and name in self.last_backup.shrunk_from)
 
     @property
+    def lost_writes_warning(self) -> str:
+        """The warning about `lost_writes`, or "". It ends after a day."""
+        return self.lost_writes.warning if self.lost_writes and self.lost_writes.is_recent else ""
+
+    @property
     def empty_restart_warning(self) -> str:
         """The warning about `empty_restart`, or "".
 
@@ -226,7 +233,7 @@ class InstanceStatus:
         problem = f"DATA LOSS: a primary restarted empty at {restart.time}."
         if last is None:
             advice = "Its shard's earlier keys are gone; see docs/troubleshooting.md#all-members-restart."
-            return f"{problem} {advice}" if time.time() - restart.timestamp < _EMPTY_RESTART_WARNING_S else ""
+            return f"{problem} {advice}" if time.time() - restart.timestamp < LOSS_WARNING_S else ""
         return (
             f"{problem} Backup {last.name} is the last one before that, and `valkeyctl backup list` shows all. To "
             "restore one, set `bootstrap.backup.name` and `bootstrap.inPlace`; see "
@@ -344,6 +351,11 @@ def write_zones(api: Api, namespace: str, instance: str, zones: Mapping[str, str
 def write_empty_restart(api: Api, namespace: str, instance: str, restart: BackupEvent | None) -> None:
     """Record that a shard restarted without data, or remove the record. Idempotent. Raises like `write_last_backup`."""
     api.merge(_path(namespace, instance), {"data": {"emptyRestart": None if restart is None else _json(restart)}})
+
+
+def write_lost_writes(api: Api, namespace: str, instance: str, loss: LostWrites) -> None:
+    """Record that acknowledged writes were lost. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"lostWrites": _json(loss)}})
 
 
 def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRecord | None) -> None:
@@ -478,6 +490,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         last_verification=_load(data, "lastVerification", BackupEvent),
         zones=_load(data, ZONES_KEY, Mapping[str, str]) or {},
         empty_restart=_load(data, "emptyRestart", BackupEvent),
+        lost_writes=_load(data, "lostWrites", LostWrites),
         source=_load(data, "source", SourceRecord),
         owner=owner_of(config_map),
         original=ORIGINAL_STATUS.items() <= data.items(),

@@ -1,0 +1,40 @@
+"""The records in the status with which the agents detect and report a loss of data (ADR 8)."""
+
+from __future__ import annotations
+
+import datetime
+from dataclasses import dataclass
+
+from valkeyctl.dataplane.model import one_line
+from valkeyctl.kube.api.objects import age_s
+
+LOSS_WARNING_S = 24 * 3600
+"""Seconds for which `valkeyctl status`, previews and updates repeat the warning about a loss."""
+_MAX_CAUSE_LENGTH = 400
+
+
+@dataclass(frozen=True)
+class LostWrites:
+    """A loss of writes that the server in `pod` had acknowledged. `time` is when it was found, in RFC 3339 format."""
+
+    time: str
+    pod: str
+    cause: str
+
+    def __post_init__(self) -> None:
+        if datetime.datetime.fromisoformat(self.time).tzinfo is None:
+            raise ValueError("the time has no UTC offset")
+
+    @property
+    def is_recent(self) -> bool:
+        """Whether the warning is still shown."""
+        return age_s(self.time) < LOSS_WARNING_S
+
+    @property
+    def warning(self) -> str:
+        """The text of the Event and of the warnings."""
+        cause = one_line(self.cause, _MAX_CAUSE_LENGTH).rstrip(".")
+        return (
+            f"DATA LOSS: writes that {self.pod} had acknowledged were lost at {self.time}: {cause}. "
+            "See docs/troubleshooting.md#acknowledged-writes-were-lost."
+        )
