@@ -36,6 +36,7 @@ policy: venv  ## preview STACK with the policy pack, using the profile of the sa
 check: site  ## lint, format, types, import contracts, and the documentation site
 	$(PY) -m ruff check .
 	$(PY) -m ruff format --check .
+	$(PY) -m dev.tools.check_shell
 	$(PY) -m pyright --pythonpath $(PY)
 	.venv/bin/lint-imports
 

@@ -27,7 +27,7 @@ if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
   apt-get update -qq >/dev/null && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq python3-venv >/dev/null
 fi
 started=$(date +%s)
-[ -x .venv/bin/python ] && .venv/bin/python -c 'import pip' 2>/dev/null || python3 -m venv --clear .venv
+.venv/bin/python -c 'import pip' 2>/dev/null || python3 -m venv --clear .venv
 # uv is several times faster than pip, so use pip only to install uv.
 awk '/^[a-z0-9]/ {take = /^uv==/} take' constraints.txt >.venv/uv-constraints.txt
 .venv/bin/pip install --quiet --disable-pip-version-check --require-hashes -r .venv/uv-constraints.txt

@@ -1,4 +1,5 @@
 #!/busybox sh
+# shellcheck shell=dash
 # PID 1 of the virtual machine. It makes the host's files its read-only root, and runs /command there. The kernel logs
 # to the first serial port, the command writes to the second, and its exit code goes to the third.
 set -eu

@@ -43,6 +43,7 @@ read_used() {
 find_child() {
   child=0
   while read -r pid; do
+    # shellcheck disable=SC3013 # dash and BusyBox have -ef.
     if [ "$pid" != "$server" ] && [ "/proc/$pid/exe" -ef "/proc/$server/exe" ] &&
       read -r _ _ _ parent _ <"/proc/$pid/stat" && [ "$parent" = "$server" ]; then child="$pid"; fi
   done <"$cgroup/cgroup.procs"

@@ -69,7 +69,8 @@ is_monitored() {
 monitored=""
 if [ -f "$state_file" ]; then
   while read -r keyword option name host port quorum rest; do
-    [ "$keyword $option" = "sentinel monitor" ] && [ -z "$rest" ] || continue
+    [ "$keyword $option" = "sentinel monitor" ] || continue
+    [ -z "$rest" ] || continue
     case "$name" in "" | *[!A-Za-z0-9._-]*) continue ;; esac
     if is_server "$name" "$host" && is_number "$port" && is_number "$quorum" && ! is_monitored "$name"; then
       monitored="$monitored $name"

@@ -46,6 +46,7 @@ rm -f "$data"/temp-*.aof "$data"/temp-*.rdb "$data"/nodes.conf.tmp-* "$aof_dir/t
 # While this file is the newest, it shows the agent that the AOF lacks the last full sync. The next sync reuses it.
 unfinished="$aof_dir/temp-appendonly.aof.incr"
 for file in "$aof_dir"/appendonly.aof.*.incr.aof; do
+  # shellcheck disable=SC3013 # dash and BusyBox have -nt.
   if [ "$file" -nt "$unfinished" ]; then rm -f "$unfinished" || true; fi
 done
 
