@@ -205,7 +205,8 @@ def is_variable_reference(word: str, *, in_script: bool = False) -> bool:
 
     Outside a script, `$word` counts only in uppercase, because `$hunter2` is more likely a literal.
     """
-    return bool((_IN_SCRIPT if in_script else _VARIABLE).fullmatch(word.strip("\"'")))
+    pattern = _IN_SCRIPT if in_script else _VARIABLE
+    return bool(pattern.fullmatch(word.strip("\"'")))
 
 
 def _is_list(value: Any) -> bool:

@@ -127,7 +127,10 @@ def _command_matches(words: Sequence[str]) -> Iterator[str]:
             yield f"--{name}"
     yield from _password_options(words, in_script=in_script)
     # Outside a script, `>` is part of an ACL rule and not a redirection. Mark it with NUL for the pattern.
-    script = " ".join(words) if in_script else " ".join(f"\0{word}" if word.startswith(">") else word for word in words)
+    if in_script:
+        script = " ".join(words)
+    else:
+        script = " ".join(f"\0{word}" if word.startswith(">") else word for word in words)
     script = script.replace("\\\n", " ")
     for found in _TOOL_WITH_PASSWORD.finditer(script):
         if _is_literal([found["password"]], in_script=in_script):
@@ -232,7 +235,9 @@ def _password_options(words: Sequence[str], *, in_script: bool) -> Iterator[str]
         option = _OPTION.fullmatch(word)
         if not option or not _is_secret_name(option[1]):
             continue
-        value = option[2] if option[2] is not None else "" if following.startswith("-") else following
+        value = option[2]
+        if value is None:
+            value = "" if following.startswith("-") else following
         plain = _is_literal([value], in_script=in_script) and value not in OPERATORS
         if plain and not _SWITCH.fullmatch(value) and not _names_secret_object(option[1], value):
             yield word.partition("=")[0]
@@ -259,7 +264,8 @@ def _is_literal(words: Sequence[str], *, in_script: bool) -> bool:
         bool(word)
         and not is_secret_reference(word)
         and not is_variable_reference(word, in_script=in_script)
-        and not word.startswith(("$(", "`", "@/", *(("${",) if in_script else ())))
+        and not word.startswith(("$(", "`", "@/"))
+        and not (in_script and word.startswith("${"))
     )
 
 

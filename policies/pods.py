@@ -91,7 +91,8 @@ def containers(resource: Resource) -> list[Container]:
         for index, container in enumerate(each(spec, field)):
             name = as_str(at(container, "name")) or f"{field}[{index}]"
             init = field == "initContainers" and at(container, "restartPolicy") != "Always"
-            found.append(Container(f"{'init container' if init else 'container'} {name}", container, init))
+            kind = "init container" if init else "container"
+            found.append(Container(f"{kind} {name}", container, init))
     return found
 
 

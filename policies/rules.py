@@ -24,7 +24,9 @@ def _flag(*, default: bool, description: str) -> Parameter:
 
 
 def _strings(default: list[str], description: str, one_of: tuple[str, ...] = ()) -> Parameter:
-    items: dict[str, Any] = {"type": "string", **({"enum": list(one_of)} if one_of else {})}
+    items: dict[str, Any] = {"type": "string"}
+    if one_of:
+        items["enum"] = list(one_of)
     return Parameter({"type": "array", "items": items, "description": description}, default)
 
 

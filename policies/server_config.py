@@ -94,7 +94,11 @@ def _config_file(server: Any) -> str | None:
     if words is None or any(word == "$@" or "[@]" in word or "$*" in word for word in words):
         return None
     first = words[0] if words else ""
-    return None if first.startswith("$") else "" if first.startswith("-") or first in OPERATORS else first
+    if first.startswith("$"):
+        return None
+    if first.startswith("-") or first in OPERATORS:
+        return ""
+    return first
 
 
 def _matches_path(file: str, path: str) -> bool:

@@ -54,7 +54,9 @@ def create_instance(name: str, args: Args, opts: ResourceOptions | None = None) 
     """
     if isinstance(args, ClusterSettings):
         return ValkeyCluster(name, args, opts)
-    return ValkeyFailover(name, args, opts) if isinstance(args, FailoverSettings) else ValkeyReplica(name, args, opts)
+    if isinstance(args, FailoverSettings):
+        return ValkeyFailover(name, args, opts)
+    return ValkeyReplica(name, args, opts)
 
 
 def create_instances(instances: Mapping[str, Args], options: Callable[[str], ResourceOptions]) -> dict[str, Instance]:

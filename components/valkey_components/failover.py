@@ -176,7 +176,10 @@ class FailoverServers(GroupServers[FailoverArgs]):
         return f"{host}:{SENTINEL_PORT}"
 
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
-        return None if self.args.sentinel.reference else storage_of(self._sentinel_persistence()) or False
+        """Return the Sentinels' storage, False if they have no volumes, or None if another instance owns them."""
+        if self.args.sentinel.reference:
+            return None
+        return storage_of(self._sentinel_persistence()) or False
 
     def _sentinel_start(self) -> Mapping[str, Any] | None:
         image = self.args.sentinel.image

@@ -10,7 +10,7 @@ import asyncio
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import cache, reduce
+from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import pulumi
@@ -54,7 +54,9 @@ class _Resolution:
     def masked(self, message: str) -> str:
         """Return the message with each secret string replaced."""
         texts = sorted((text for text in self.secret_texts if len(text) >= _MIN_MASKED_LENGTH), key=len, reverse=True)
-        return reduce(lambda result, text: result.replace(text, "[secret]"), texts, message)
+        for text in texts:
+            message = message.replace(text, "[secret]")
+        return message
 
 
 class Inputs(Generic[ArgsT_co]):
@@ -79,13 +81,16 @@ class Inputs(Generic[ArgsT_co]):
         self._subject = subject
         if is_output(args):
             raise pulumi.RunError(f"{subject}: the arguments must not be one Output; pass Outputs for their values")
-        spec = args if isinstance(args, model) else self._validate(model, {} if args is None else args, _Resolution())
+        if args is None:
+            args = {}
+        spec = args if isinstance(args, model) else self._validate(model, args, _Resolution())
         self._deferred = dict(_deferred_fields(spec))
         self._refuse_structural_outputs(spec)
         self._resolution = asyncio.ensure_future(self._resolve(spec)) if self._deferred else None
         self._checks: list[asyncio.Future[OutputState]] = []
-        namespace = self.derive(lambda: spec.namespace) if ("namespace",) in self._deferred else None
-        self.spec = spec if namespace is None else spec.model_copy(update={"namespace": namespace})
+        self.spec = spec
+        if ("namespace",) in self._deferred:
+            self.spec = spec.model_copy(update={"namespace": self.derive(lambda: spec.namespace)})
 
     def derive(self, function: Callable[[], T]) -> pulumi.Input[T]:
         """Return the result of `function`, which may read any argument, as the input of a child resource.
@@ -142,9 +147,9 @@ class Inputs(Generic[ArgsT_co]):
         """Log each non-empty message from `function` as a warning, once the arguments that it reads are known."""
 
         def log() -> None:
-            masked = (self._resolution.result() if self._resolution else _Resolution()).masked
+            resolution = self._resolution.result() if self._resolution else _Resolution()
             for message in filter(None, function()):
-                pulumi.log.warn(masked(message), component)
+                pulumi.log.warn(resolution.masked(message), component)
 
         self._check(log)
 
@@ -288,7 +293,8 @@ def _substitute(value: Any, known: Mapping[Deferred, Any]) -> Any:
 async def _unwrap(value: Any, states: list[OutputState], *, from_output: bool = False) -> Any:
     """Return the value with each Output replaced by its result, and append the state of each one to `states`."""
     if is_output(value):
-        states.append(state := await state_of(value))
+        state = await state_of(value)
+        states.append(state)
         return await _unwrap(state.value, states, from_output=True)
     if isinstance(value, Mapping):
         return {

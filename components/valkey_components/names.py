@@ -161,7 +161,9 @@ def _reserved_names(instance: str, architecture: str) -> Iterator[str]:
     group = (primary_service_name, replicas_service_name, primary_lease_name, sentinel_set_name)
     is_cluster = architecture == CLUSTER
     yield instance
-    yield from (name(instance) for name in (*secrets, *jobs, *others, *(() if is_cluster else group)))
+    yield from (name(instance) for name in (*secrets, *jobs, *others))
+    if not is_cluster:
+        yield from (name(instance) for name in group)
     yield from (workload_name(instance, shard) for shard in range(MAX_SHARDS if is_cluster else 1))
 
 

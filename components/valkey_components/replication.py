@@ -63,12 +63,12 @@ class ValkeyReplicationGroup(ValkeyInstance):
         with children.preflight.collecting_objects():
             certificate = create_certificate(children, servers.args.tls)
             prerequisites = self._create_prerequisites(certificate, *create_role_services(children, servers))
-            self.sentinels = sentinels = self._create_sentinels([*certificate, *self._downtime])
+            self.sentinels = self._create_sentinels([*certificate, *self._downtime])
+            sentinel_workloads = [self.sentinels.workload] if self.sentinels else []
+            sentinel_monitors = [self.sentinels.monitor] if self.sentinels else []
             # The StatefulSets do not wait for each other's Pods. A pause scales the Sentinels first.
-            workloads = create_workloads(
-                children, servers, SHARD, prerequisites, *([sentinels.workload] if sentinels else [])
-            )
-            last = children.options(children.preflight, *workloads, *([sentinels.monitor] if sentinels else []))
+            workloads = create_workloads(children, servers, SHARD, prerequisites, *sentinel_workloads)
+            last = children.options(children.preflight, *workloads, *sentinel_monitors)
             assignment = PrimaryAssignment(servers.instance, children.access.connection, servers.desired_state(), last)
             create_monitoring(children, servers, assignment)
 

@@ -154,7 +154,9 @@ class ValkeySentinel(pulumi.ComponentResource):
         if not owned:  # An instance warns of its servers and its own Sentinels together.
             yield from (f"Sentinel set {name}: {text}" for text in image_warnings(self._args.server_image))
         # A Sentinel may also be placed relative to the servers of the instance that owns it.
-        pod_labels = [template_labels(self._template()), *([selector(name)] if owned else [])]
+        pod_labels = [template_labels(self._template())]
+        if owned:
+            pod_labels.append(selector(name))
         for warning in selector_warnings(self._args.scheduling, pod_labels, self._identity.selector):
             yield f"Sentinels of {name}: {warning}"
 
@@ -237,7 +239,8 @@ class ValkeySentinel(pulumi.ComponentResource):
                 lambda: sentinel_policy_spec(identity.selector, args.networking, exporter=args.exporter.enabled)
             )
             yield children.network_policy(name, policy)
-        if (access := args.networking.access).sentinels:
+        access = args.networking.access
+        if access.sentinels:
             for ordinal in range(args.replicas):
                 spec = derive(partial(sentinel.external_spec, identity, access, ordinal))
                 yield children.service(f"{name}-{ordinal}", spec, access)

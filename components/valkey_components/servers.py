@@ -84,7 +84,8 @@ class Servers(Generic[ArgsT_co]):
         """Validate the names. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
         if problem := instance_name_problem(name):
             raise pulumi.RunError(f"invalid Valkey instance name {name!r}: {problem}")
-        self.args = args = inputs.spec
+        args = inputs.spec
+        self.args = args
         inputs.refuse(lambda: name_problems(name, args))
         self.inputs = inputs
         self.derive = inputs.derive

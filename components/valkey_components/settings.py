@@ -50,7 +50,9 @@ PROJECT = "valkey"
 
 
 def _non_empty(value: str) -> str:
-    return fail("must not be empty") if not value.strip() else value
+    if not value.strip():
+        fail("must not be empty")
+    return value
 
 
 class Kubernetes(Model):
@@ -185,7 +187,9 @@ def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tu
         config = StackConfig.model_validate(_apply_defaults(raw), by_alias=True, by_name=False)
     except ValidationError as error:
         return natural_sort(problems + _format_errors(error, hidden, raw)), None
-    return (problems, None) if problems else ([], _settings(config))
+    if problems:
+        return problems, None
+    return [], _settings(config)
 
 
 def _apply_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
@@ -253,5 +257,6 @@ def _key_problem(key: str) -> str:
         return f"{key}: {unknown_key(name, StackConfig.model_fields)}"
     if namespace == "kubernetes":
         fix = f"set {PROJECT}:kubernetes.{name}" if name in Kubernetes.model_fields else "remove it"
-        return f"{render_path('', (key,)) if not name else key}: is ignored by this program; {fix}"
+        shown = key if name else render_path("", (key,))
+        return f"{shown}: is ignored by this program; {fix}"
     return ""

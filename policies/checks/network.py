@@ -71,7 +71,8 @@ def _bus_ports(workload: Resource, resources: Sequence[Resource]) -> range:
     if workload.is_from_component:
         return COMPONENT_BUS_PORTS
     clients = config.tls_port if config.value("tls-cluster") == "yes" or not config.port() else config.port()
-    port = config.port("cluster-port", 0) or (clients + 10000 if clients else BUS_PORT)
+    default_port = clients + 10000 if clients else BUS_PORT
+    port = config.port("cluster-port", 0) or default_port
     return range(port, port + 1)
 
 

@@ -122,8 +122,14 @@ def _same_replication_group(first: Resource, second: Resource) -> bool:
 def _too_few_replicas(resource: Resource, count: int | None, params: Params) -> Iterator[Violation]:
     minimum = params["minReplicas"]
     if count and count - 1 < minimum:
-        copies = "no replica" if count == 1 else f"{count - 1} replica{'s' if count > 2 else ''}"
+        copies = _replicas_text(count - 1)
         yield Violation(resource, f"the primary has {copies}; the minimum is {minimum}")
+
+
+def _replicas_text(count: int) -> str:
+    if count == 0:
+        return "no replica"
+    return "1 replica" if count == 1 else f"{count} replicas"
 
 
 def sentinel_quorum(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:

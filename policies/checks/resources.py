@@ -102,11 +102,14 @@ def _volume_size_problem(workload: Resource, resources: Sequence[Resource]) -> s
     # Valkey has save points unless `save ""` removes them.
     uses_rdb = config.value("save", "default") != ""
     # By default, an AOF grows to twice its base before it is rewritten. The new file is written next to the old ones.
-    copies = 2 * uses_aof + uses_rdb + 1
+    aof_copies = 2 if uses_aof else 0
+    rdb_copies = 1 if uses_rdb else 0
+    copies = aof_copies + rdb_copies + 1
     if not (uses_aof or uses_rdb) or size >= copies * data:
         return ""
+    operation = "an AOF rewrite" if uses_aof else "an RDB save"
     return (
-        f"the volume has {size // _MIB}Mi, but {'an AOF rewrite' if uses_aof else 'an RDB save'} can need "
+        f"the volume has {size // _MIB}Mi, but {operation} can need "
         f"{math.ceil(copies * data / _MIB)}Mi, {copies} times the data that the server may hold"
     )
 

@@ -146,7 +146,8 @@ def _endpoint(value: str) -> str:
 
 def _port_of(url: str) -> int:
     parts = urlsplit(url)
-    return parts.port or (_HTTP_PORT if parts.scheme == "http" else _HTTPS_PORT)
+    default = _HTTP_PORT if parts.scheme == "http" else _HTTPS_PORT
+    return parts.port or default
 
 
 #: A relative path without `..`. Leading and trailing slashes are removed.
@@ -328,7 +329,10 @@ class Destination(Model):
         if bucket.credentials_secret is None:
             return {_port_of(bucket.endpoint or ""), *bucket.identity_ports}
         # Google exchanges a key for a token.
-        return {_port_of(bucket.endpoint or ""), *([_HTTPS_PORT] if self.gcs else [])}
+        ports = {_port_of(bucket.endpoint or "")}
+        if self.gcs:
+            ports.add(_HTTPS_PORT)
+        return ports
 
 
 class JobResources(Resources):

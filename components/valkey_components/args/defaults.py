@@ -150,7 +150,8 @@ def _applicable_defaults(
         if architecture != owner and owner in in_use:
             applicable = _without(applicable, path)
     # An instance that references Sentinels has no Sentinel Pods of its own.
-    if isinstance(sentinel := own.get("sentinel"), Mapping) and sentinel.get("reference"):
+    sentinel = own.get("sentinel")
+    if isinstance(sentinel, Mapping) and sentinel.get("reference"):
         for key in SENTINEL_POD_KEYS.difference(sentinel):
             applicable = _without(applicable, ("sentinel", key))
     return applicable

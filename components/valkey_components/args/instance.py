@@ -68,7 +68,9 @@ _PASSWORD_FLAG = re.compile(r"--?(redis\.password|basic-auth-password)(=|$)")
 
 def _registry(value: str) -> str:
     registry = value.removesuffix("/")
-    return fail(problem) if (problem := registry_problem(registry)) else registry
+    if problem := registry_problem(registry):
+        fail(problem)
+    return registry
 
 
 def _exporter_args(args: Sequence[str]) -> Sequence[str]:
@@ -378,11 +380,14 @@ if TYPE_CHECKING:
     ConnectionInput = Connection
 else:
     # pydantic cannot resolve the forward references in `pulumi.Input`.
-    StringInput = ConnectionInput = Any
+    StringInput = Any
+    ConnectionInput = Any
 
 
 def _namespace(value: Any) -> Any:
-    if problem := namespace_problem(value) if isinstance(value, str) else "must be a string":
+    if not isinstance(value, str):
+        fail("must be a string")
+    if problem := namespace_problem(value):
         fail(problem)
     return value
 
@@ -433,7 +438,8 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
 def ordinal_problems(path: Path, ordinal: int, replicas: int) -> Iterator[Problem]:
     """Yield a problem at `path` unless a shard with `replicas` replicas has a member with the ordinal."""
     if ordinal > replicas:
-        yield Problem(path, ordinal, f"no such member; the ordinal must be {f'0 to {replicas}' if replicas else 0}")
+        allowed = f"0 to {replicas}" if replicas else "0"
+        yield Problem(path, ordinal, f"no such member; the ordinal must be {allowed}")
 
 
 def config_warnings(args: InstanceSettings) -> Iterator[str]:

@@ -240,8 +240,9 @@ def scheduling_problems(args: Scheduling) -> Iterator[Problem]:
                 "Required and the other Preferred, or disable one"
             )
             yield Problem(path, mode, reason)
-        source = " (the default with zone.pinning)" if (axis, group) == ("zone", "shard") and args.pinned_zones else ""
-        taken.setdefault(pair, f"{render_path('', path)}: {mode}{source if mode == 'Required' else ''}")
+        is_default = (axis, group, mode) == ("zone", "shard", "Required") and bool(args.pinned_zones)
+        suffix = " (the default with zone.pinning)" if is_default else ""
+        taken.setdefault(pair, f"{render_path('', path)}: {mode}{suffix}")
     for index, constraint in enumerate(args.topology_spread_constraints or ()):
         key = str(constraint.get("topologyKey"))
         when = str(constraint.get("whenUnsatisfiable"))

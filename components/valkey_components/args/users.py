@@ -232,13 +232,11 @@ def _rules(user: User) -> list[str]:
 
 def _default_rules(user: User) -> list[str]:
     """Return the built-in rules of `default`, with the parts that its entry replaces."""
-    return [
-        *(_key_rules(user.keys) if user.keys else ["~*"]),
-        *(_channel_rules(user.channels) if user.channels else ["&*"]),
-        *(_prefixed("+", user.commands.allow) or DEFAULT_COMMAND_RULES),
-        *_publish_guard(user),
-        *_prefixed("-", user.commands.deny),
-    ]
+    keys = _key_rules(user.keys) if user.keys else ["~*"]
+    channels = _channel_rules(user.channels) if user.channels else ["&*"]
+    allowed = _prefixed("+", user.commands.allow) or DEFAULT_COMMAND_RULES
+    denied = _prefixed("-", user.commands.deny)
+    return [*keys, *channels, *allowed, *_publish_guard(user), *denied]
 
 
 def _publish_guard(user: User) -> Sequence[str]:

@@ -178,11 +178,13 @@ def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
         fields = _keys(model, path[:-1])
         key = str(path[-1])
         example, *_ = (fields.get(key) or fields[yaml_key(key)]).examples or [{}]
-        return f"must be a {'list' if isinstance(example, list) else 'map'}, such as {json.dumps(example)}"
+        expected = "list" if isinstance(example, list) else "map"
+        return f"must be a {expected}, such as {json.dumps(example)}"
     if kind == "literal_error":
         allowed = re.findall(r"'([^']+)'", str((detail.get("ctx") or {}).get("expected")))
         value = detail["input"]
-        return f"must be {' or '.join(allowed)}{did_you_mean(value, allowed) if isinstance(value, str) else ''}"
+        hint = did_you_mean(value, allowed) if isinstance(value, str) else ""
+        return f"must be {' or '.join(allowed)}{hint}"
     return _REASONS.get(kind, detail["msg"])
 
 
@@ -194,7 +196,8 @@ def _mapping_expected(value: object, keys: Mapping[str, FieldInfo], *, hide: boo
     if len(needed) != 1:
         return f"must be a map with the keys {', '.join(keys)}"
     show_value = isinstance(value, str | int) and not isinstance(value, bool) and not hide
-    return f"must be a map; write {{{needed[0]}: {value if show_value else '…'}}}"
+    shown = value if show_value else "…"
+    return f"must be a map; write {{{needed[0]}: {shown}}}"
 
 
 def _keys(model: type[BaseModel], path: Path) -> dict[str, FieldInfo]:
@@ -364,7 +367,13 @@ def map_or(shorthands: Mapping[Any, object], reason: str) -> BeforeValidator:
 
 def checked(problem_of: Callable[[str], str]) -> AfterValidator:
     """Return a validator that rejects a string for which `problem_of` returns a reason."""
-    return AfterValidator(lambda value: fail(problem) if (problem := problem_of(value)) else value)
+
+    def check(value: Any) -> Any:
+        if problem := problem_of(value):
+            fail(problem)
+        return value
+
+    return AfterValidator(check)
 
 
 @dataclass(frozen=True)

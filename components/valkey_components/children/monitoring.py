@@ -40,7 +40,9 @@ def create_monitoring(children: Children, servers: Servers[Args], assignment: pu
     settings = args.monitoring
     namespace = pulumi.Output.from_input(args.namespace)
     if settings.pod_monitor:
-        ports = [AGENT_METRICS_PORT_NAME, *([exporter.PORT_NAME] if args.exporter.enabled else [])]
+        ports = [AGENT_METRICS_PORT_NAME]
+        if args.exporter.enabled:
+            ports.append(exporter.PORT_NAME)
         create_pod_monitor(children, instance, settings, selector(instance), ports)
     # A paused instance has no primary on purpose.
     if settings.prometheus_rule and not args.paused:

@@ -45,14 +45,16 @@ Settings = ClusterSettings | ReplicationSettings
 
 def config_data(args: Settings) -> dict[str, str]:
     """Return the data of the instance's ConfigMap, as a map from file name to contents."""
-    return {
+    data = {
         BASE: base_file(args),
         LIVE: live_file(args),
         DEFAULTS: json.dumps(_server_defaults(args), sort_keys=True),
         NEWER: json.dumps(_unsupported_by_older_versions(args), sort_keys=True),
         MEMORY: str(memory_limit(args) or ""),
-        **({VOLUME: "yes"} if args.persistence else {}),
     }
+    if args.persistence:
+        data[VOLUME] = "yes"
+    return data
 
 
 def memory_limit(args: Settings) -> int | None:
@@ -116,7 +118,10 @@ def start_input(args: Settings) -> dict[str, Any] | None:
     if any(PurePosixPath(value).is_relative_to(mount) for value in values for mount in mounts):
         settings = {name: value for name, value in settings.items() if not is_module_setting(name)}
         return {"image": args.server_image, "settings": settings, "lacks_modules": True}
-    return {"image": args.server_image, "settings": settings, **({"modules": modules} if modules else {})}
+    start: dict[str, Any] = {"image": args.server_image, "settings": settings}
+    if modules:
+        start["modules"] = modules
+    return start
 
 
 def _render_file(
@@ -238,11 +243,14 @@ def volume_warning(args: Settings) -> str:
     uses_aof = settings["appendonly"] == "yes"
     uses_rdb = bool(settings["save"].strip())
     # By default, an AOF grows to twice its base before it is rewritten. The new file is written next to the old ones.
-    copies = 2 * uses_aof + uses_rdb + 1
+    aof_copies = 2 if uses_aof else 0
+    rdb_copies = 1 if uses_rdb else 0
+    copies = aof_copies + rdb_copies + 1
     if size_bytes(args.persistence.size) >= copies * data:
         return ""
+    operation = "an AOF rewrite" if uses_aof else "an RDB save"
     return (
-        f"persistence.size is {args.persistence.size}, but {'an AOF rewrite' if uses_aof else 'an RDB save'} can need "
+        f"persistence.size is {args.persistence.size}, but {operation} can need "
         f"{copies} times the {data // MIB}Mi of data that a server may hold, and a server with a full volume rejects "
         f"writes. Set persistence.size to at least {_rounded_up(copies * data)}, or lower config.maxmemory"
     )
@@ -279,9 +287,7 @@ def _effective_settings(args: Settings) -> dict[str, str]:
 
 def _defaults(args: Settings) -> dict[str, str]:
     persistent = args.persistence is not None
-    return {
-        **(CLUSTER_DEFAULTS if args.cluster_mode else {}),
-        **(SLOT_MIGRATION_DEFAULTS if args.cluster_mode and is_at_least(args.server_image, 9, 0) else {}),
+    defaults = {
         # The AOF holds all but the last second of writes, so additional RDB snapshots would only cost forks.
         "appendonly": "yes" if persistent else "no",
         "save": "",
@@ -289,8 +295,14 @@ def _defaults(args: Settings) -> dict[str, str]:
         "maxmemory-eviction-tenacity": "25",
         # In a full sync, a background thread can free the old data more slowly than the new data is loaded.
         "replica-lazy-flush": "no",
-        **(tls.client_auth_directive(args.tls.client_auth) if args.tls else {}),
     }
+    if args.cluster_mode:
+        defaults.update(CLUSTER_DEFAULTS)
+        if is_at_least(args.server_image, 9, 0):
+            defaults.update(SLOT_MIGRATION_DEFAULTS)
+    if args.tls:
+        defaults.update(tls.client_auth_directive(args.tls.client_auth))
+    return defaults
 
 
 CLUSTER_DEFAULTS = {
@@ -308,11 +320,11 @@ SLOT_MIGRATION_DEFAULTS = {
 
 
 def _reserved_restart_only(args: Settings) -> dict[str, str]:
-    return {
-        **(tls.server_directives(CLIENT_PORT, cluster=args.cluster_mode) if args.tls else {"port": str(CLIENT_PORT)}),
-        **PROCESS,
-        **(CLUSTER_MODE if args.cluster_mode else {"cluster-enabled": "no"}),
-    }
+    transport = {"port": str(CLIENT_PORT)}
+    if args.tls:
+        transport = tls.server_directives(CLIENT_PORT, cluster=args.cluster_mode)
+    mode = CLUSTER_MODE if args.cluster_mode else {"cluster-enabled": "no"}
+    return {**transport, **PROCESS, **mode}
 
 
 def _reserved_live(args: Settings) -> dict[str, str]:
@@ -330,8 +342,10 @@ def _reserved_live(args: Settings) -> dict[str, str]:
 
 def min_replicas_to_write(args: ReplicationSettings) -> int:
     """Return `minReplicasToWrite`, or its default."""
-    default = int(args.lease_duration_s is not None and args.replicas > 1)
-    return default if args.min_replicas_to_write is None else args.min_replicas_to_write
+    if args.min_replicas_to_write is not None:
+        return args.min_replicas_to_write
+    uses_lease = args.lease_duration_s is not None
+    return 1 if uses_lease and args.replicas > 1 else 0
 
 
 def _min_replicas_settings(args: ReplicationSettings) -> dict[str, str]:

@@ -138,7 +138,8 @@ def fixed_values(*, cluster: bool, tls: bool) -> dict[str, str]:
         "tls-replication": "yes" if tls else "no",
         "tls-cluster": "yes" if tls and cluster else "no",
     }
-    return {**_FIXED_VALUES, **transport, **(_FIXED_IN_CLUSTER if cluster else _FIXED_IN_REPLICATION)}
+    topology = _FIXED_IN_CLUSTER if cluster else _FIXED_IN_REPLICATION
+    return {**_FIXED_VALUES, **transport, **topology}
 
 
 #: Directives of earlier versions that a server accepts and ignores, unless it still lists them in `CONFIG GET`.

@@ -114,7 +114,8 @@ def check(config: Mapping[str, str], image: str, *, cluster: bool = True, tls: b
         elif name in settings:
             has_choices = settings[name].startswith("enum ") or name == "notify-keyspace-events"
             if not (newer and has_choices) and (problem := value_problem(name, settings[name], value)):
-                yield Problem((name,), value, problem + (_NEWER_NOTES.get(name, "") if newer else ""))
+                note = _NEWER_NOTES.get(name, "") if newer else ""
+                yield Problem((name,), value, problem + note)
         elif name not in OBSOLETE_DIRECTIVES and (problem := _unknown_name_problem(name, image)):
             yield Problem((name,), value, problem)
     if len(reserved) == 1:

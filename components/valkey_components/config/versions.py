@@ -115,7 +115,8 @@ def registry_problem(registry: str) -> str:
 
 def version_of(image: str) -> tuple[int, ...] | None:
     """Return the major and minor version in the image tag, or None if there is no tag or it is not a version."""
-    return _numbers(label)[:2] if (label := version_label(image)) else None
+    label = version_label(image)
+    return _numbers(label)[:2] if label else None
 
 
 def is_supported_release(image: str) -> bool:
@@ -185,7 +186,8 @@ def image_warnings(*images: str) -> Iterator[str]:
     for minor in sorted({minor_version_of(image) for image in images if is_newer_than_catalog(image)}):
         floats = any(version_label(image) == minor and "@" not in image for image in images)
         pin = f". The tag {minor} floats, so Pods may run different releases; pin one, as in {minor}.<patch>"
-        yield f"Valkey {minor} is untested: only {SUPPORTED} are supported{pin if floats else ''}"
+        advice = pin if floats else ""
+        yield f"Valkey {minor} is untested: only {SUPPORTED} are supported{advice}"
 
 
 def minor_version_of(image: str) -> str:

@@ -73,7 +73,9 @@ class Identity:
     @property
     def selector(self) -> dict[str, str]:
         """The labels that select either the server Pods or the Sentinel Pods. They must never change."""
-        return selector(self.instance) | ({NAME_LABEL: SENTINEL_NAME} if self.architecture == SENTINEL else {})
+        if self.architecture == SENTINEL:
+            return selector(self.instance) | {NAME_LABEL: SENTINEL_NAME}
+        return selector(self.instance)
 
     def shard_selector(self, shard: int | None) -> dict[str, str]:
         """Return the labels that select the Pods of a shard. None stands for a set of Sentinels, which has one."""
@@ -86,7 +88,10 @@ class Identity:
     def pod_labels(self, image: str, shard: int | None = None) -> dict[str, str]:
         """Return the labels of a Pod. Only Pods have the version label, so that an upgrade changes no other labels."""
         version = version_label(image)
-        return self.labels(shard) | NO_MESH_LABELS | ({VERSION_LABEL: version} if version else {})
+        labels = self.labels(shard) | NO_MESH_LABELS
+        if version:
+            labels[VERSION_LABEL] = version
+        return labels
 
     def metadata(
         self, name: str, *, shard: int | None = None, annotations: Mapping[str, str] | None = None

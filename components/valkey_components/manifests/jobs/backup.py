@@ -177,14 +177,16 @@ def job_pod_template(pod: JobPod) -> Object:
     """
     spec = pod.spec
     storage = pod.storage
-    parts = [
-        _base_part(pod),
-        *([_servers_part(pod, pod.user)] if pod.user else []),
-        *([_bucket_part(pod, bucket)] if (bucket := bucket_of(storage, pod.identity.instance)) else []),
-        *([_pvc_part(pod, storage.pvc)] if storage and storage.pvc else []),
-        *([_scratch_part(pod)] if pod.scratch else []),
-        pod.added,
-    ]
+    parts = [_base_part(pod)]
+    if pod.user:
+        parts.append(_servers_part(pod, pod.user))
+    if bucket := bucket_of(storage, pod.identity.instance):
+        parts.append(_bucket_part(pod, bucket))
+    if storage and storage.pvc:
+        parts.append(_pvc_part(pod, storage.pvc))
+    if pod.scratch:
+        parts.append(_scratch_part(pod))
+    parts.append(pod.added)
     container = {
         **base_container(JOB_CONTAINER, spec.agent.image, pod.settings.resources),
         "command": job_code(pod.identity.instance).python_command(),
@@ -272,13 +274,12 @@ def _servers_part(pod: JobPod, user: str) -> Part:
     """Return the credentials for the servers: the password of `user` and no other, and the certificates."""
     certificates = pod.spec.tls.secret_of(pod.identity.instance) if pod.spec.tls else None
     login = {"VALKEY_USER": user, "VALKEY_SYSTEM_SECRET": SYSTEM_DIR}
+    mount = _read_only(SYSTEM_VOLUME, SYSTEM_DIR)
+    volume = _secret_volume(SYSTEM_VOLUME, system_secret_name(pod.identity.instance), user, user)
+    if not certificates:
+        return Part(env=_variables(login), mounts=[mount], volumes=[volume])
     return Part(
-        env=_variables(login | (tls.ENVIRONMENT if certificates else {})),
-        mounts=[_read_only(SYSTEM_VOLUME, SYSTEM_DIR), *([tls.MOUNT] if certificates else [])],
-        volumes=[
-            _secret_volume(SYSTEM_VOLUME, system_secret_name(pod.identity.instance), user, user),
-            *([tls.volume(certificates)] if certificates else []),
-        ],
+        env=_variables(login | tls.ENVIRONMENT), mounts=[mount, tls.MOUNT], volumes=[volume, tls.volume(certificates)]
     )
 
 

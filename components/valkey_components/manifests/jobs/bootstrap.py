@@ -70,7 +70,9 @@ def _origin(bootstrap: Bootstrap, instance: str) -> str:
     if bootstrap.rdb is not None:
         return f"{location}/{bootstrap.rdb.file}"
     name = bootstrap.backup.name if bootstrap.backup else LATEST
-    return f"{'the latest backup' if name == LATEST else f'backup {name}'} in {location}"
+    if name == LATEST:
+        return f"the latest backup in {location}"
+    return f"backup {name} in {location}"
 
 
 def location_of(storage: Destination | None, instance: str) -> str:
@@ -96,7 +98,10 @@ def _origin_flags(bootstrap: Bootstrap) -> list[str]:
         "source-user": source and source.username,
         "source-server-name": tls and tls.server_name,
     }
-    return [*(f"--{flag}={value}" for flag, value in values.items() if value), *(["--source-tls"] if tls else [])]
+    arguments = [f"--{flag}={value}" for flag, value in values.items() if value]
+    if tls:
+        arguments.append("--source-tls")
+    return arguments
 
 
 def _source_secrets(source: Source) -> list[Object]:

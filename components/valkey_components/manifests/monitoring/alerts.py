@@ -98,13 +98,10 @@ def alerting_rules(
     scope: AlertScope, *, runbook_url: str, labels: Mapping[str, str], disabled: Collection[str] = ()
 ) -> list[dict[str, Any]]:
     """Return the rules that apply to the instance, in the format of a Prometheus rule group's `rules`."""
-    alerts = [
-        *_availability(scope),
-        *_agent(scope),
-        *_memory(scope),
-        *(_server(scope) if scope.exporter else ()),
-        *_backups(scope),
-    ]
+    alerts = [*_availability(scope), *_agent(scope), *_memory(scope)]
+    if scope.exporter:
+        alerts.extend(_server(scope))
+    alerts.extend(_backups(scope))
     identity = dict(zip(RULE_LABELS, (scope.namespace, scope.instance), strict=True))
     return [
         {

@@ -115,9 +115,9 @@ def job_policy_spec(instance: str, policy: NetworkPolicy, ports: Iterable[int]) 
     egress = [
         {"to": _pods(selector(instance)), "ports": _tcp(CLIENT_PORT)},
         _api_server_rule(policy.api_server or ApiServerEgress()),
-        # A rule with empty `ports` would allow all ports.
-        *([{"ports": outside}] if outside else []),
     ]
+    if outside:  # A rule with empty `ports` would allow all ports.
+        egress.append({"ports": outside})
     return _policy_spec(job_selector(instance), policy, [], egress)
 
 

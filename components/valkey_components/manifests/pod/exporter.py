@@ -104,6 +104,9 @@ def _container(
     }
     if settings.args:
         container["args"] = list(settings.args)
-    if all_mounts := [*mounts, *([TLS_MOUNT] if tls else [])]:
+    all_mounts = list(mounts)
+    if tls:
+        all_mounts.append(TLS_MOUNT)
+    if all_mounts:
         container["volume_mounts"] = all_mounts
     return container

@@ -137,9 +137,12 @@ def variables(values: Mapping[str, str]) -> list[EnvVarArgsDict]:
 def network_variables(networking: Networking) -> list[EnvVarArgsDict]:
     """Return the variables that pass TLS and the cluster domain to the scripts and the agent."""
     domain = networking.cluster_domain
-    return variables(
-        (tls.ENVIRONMENT if networking.tls else {}) | ({CLUSTER_DOMAIN_VARIABLE: domain} if domain else {})
-    )
+    values: dict[str, str] = {}
+    if networking.tls:
+        values.update(tls.ENVIRONMENT)
+    if domain:
+        values[CLUSTER_DOMAIN_VARIABLE] = domain
+    return variables(values)
 
 
 AGENT_METRICS_PORT_NAME = "agent-metrics"
