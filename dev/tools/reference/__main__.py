@@ -1,8 +1,8 @@
 """The command behind `make docs`. A test fails for each of these files that is out of date."""
 
-from . import clients, policy_rules, schema, stack_config, type_stub
+from . import clients, input_types, policy_rules, schema, stack_config
 
 for generator in (stack_config, policy_rules, clients):
     generator.PAGE.write_text(generator.page(generator.PAGE.read_text()))
 schema.FILE.write_text(schema.rendered())
-type_stub.STUB.write_text(type_stub.render())
+input_types.FILE.write_text(input_types.render())

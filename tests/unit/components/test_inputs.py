@@ -13,7 +13,7 @@ import pytest
 from pydantic import BaseModel
 
 import valkey_components
-from dev.tools.reference import type_stub
+from dev.tools.reference import input_types
 from tests.golden.render import settings_of, spec_names
 from tests.unit.components.input_values import unknown
 from tests.unit.components.recording import Program, record
@@ -153,8 +153,8 @@ def test_unknown_values_remove_and_replace_no_resource(name: str) -> None:
         assert claim.retain_on_delete == plain[claim.label].retain_on_delete
 
 
-def test_type_stub_is_up_to_date() -> None:
-    assert type_stub.STUB.read_text() == type_stub.render()
+def test_input_types_are_up_to_date() -> None:
+    assert input_types.FILE.read_text() == input_types.render()
 
 
 def test_outputs_are_accepted_in_models_lists_maps_and_coroutines() -> None:

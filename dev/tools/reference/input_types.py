@@ -1,7 +1,8 @@
-"""Generator of valkey_components/input_types.pyi, which tells type checkers where the argument models accept Outputs.
+"""Generator of `valkey_components.input_types`: the public argument types, which show where Outputs are accepted.
 
 `make docs` runs it, and a test fails if the file is out of date. The models declare plain types, because their
-validators and the manifests see only resolved values.
+validators and the manifests see only resolved values. The generator imports the package, so after renaming or removing
+a model, first delete its lines from the generated file.
 """
 
 from __future__ import annotations
@@ -17,50 +18,83 @@ from typing import Annotated, Any
 from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic.fields import FieldInfo
 
-from valkey_components import input_types
+from valkey_components.args.cluster import ClusterArgs
 from valkey_components.args.deferred import is_plain, nested_model
+from valkey_components.args.replication import FailoverArgs, ReplicaArgs
+from valkey_components.args.sentinel import SentinelArgs
 
-STUB = Path(input_types.__file__).with_suffix(".pyi")
+FILE = Path(__file__).parents[3] / "components" / "valkey_components" / "input_types.py"
 
-_HEADER = """\
+_HEADER = '''\
 # Generated from the argument models by `make docs`. Do not edit.
+"""The argument models, each with a typed dict of the same keys: `Persistence` and `PersistenceDict`.
+
+Both accept Outputs. The fields of a model have plain types, so type checkers see a subclass whose constructor takes the
+keys of the typed dict. At run time, the name is the model itself.
+"""
+
+from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, Required, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Required, TypedDict, Unpack
 
 from pulumi import Input
 
 from valkeyctl.providers import Connection
-"""
+'''
 #: Fields whose annotation is `Any` at run time.
 _TYPES = {"namespace": "Input[str]", "connection": "Connection | None"}
 
 
 def render() -> str:
-    """Return the text of the stub, formatted by ruff."""
-    models = [getattr(input_types, name) for name in input_types.__all__ if not name.endswith("Dict")]
+    """Return the text of the module, formatted by ruff."""
+    found = set(_models_in(ClusterArgs | FailoverArgs | ReplicaArgs | SentinelArgs))
+    models = sorted(found, key=lambda model: model.__name__)
+    names = [model.__name__ + suffix for model in models for suffix in ("", "Dict")]
     modules = ", ".join(sorted({_module(model) for model in models}))
-    lines = [_HEADER, f"from .args import {modules}", "", f"__all__ = {list(input_types.__all__)!r}"]
-    text = "\n".join([*lines, *(line for model in models for line in _declarations(model))])
+    lines = [_HEADER, f"from .args import {modules}", "", f"__all__ = {names!r}"]
+    for model in models:
+        lines.extend(_typed_dict(model))
+    lines.append("if TYPE_CHECKING:")
+    for model in models:
+        lines.extend(_typed_constructor(model))
+    lines.append("else:")
+    lines.extend(f"    {model.__name__} = {_module(model)}.{model.__name__}" for model in models)
+    text = "\n".join(lines)
     for command in (["check", "--quiet", "--fix-only", "--select", "I,F401,RUF022"], ["format"]):
-        ruff = [sys.executable, "-m", "ruff", *command, "--stdin-filename", str(STUB)]
+        ruff = [sys.executable, "-m", "ruff", *command, "--stdin-filename", str(FILE)]
         text = subprocess.run(ruff, input=text, capture_output=True, text=True, check=True).stdout
     return text
+
+
+def _models_in(kind: Any) -> Iterator[type[BaseModel]]:
+    """Yield the models in a type, and those in their fields at any depth."""
+    if isinstance(kind, type) and issubclass(kind, BaseModel):
+        yield kind
+        for field in kind.model_fields.values():
+            yield from _models_in(field.annotation)
+    for part in typing.get_args(kind):
+        yield from _models_in(part)
 
 
 def _module(model: type[BaseModel]) -> str:
     return model.__module__.rpartition(".")[2]
 
 
-def _declarations(model: type[BaseModel]) -> Iterator[str]:
+def _typed_dict(model: type[BaseModel]) -> Iterator[str]:
     name = model.__name__
     yield f"\nclass {name}Dict(TypedDict, total=False):"
+    yield f'    """The arguments of `{name}` as a dict."""'
     for key, field in model.model_fields.items():
         kind = _TYPES.get(key, "") if _is_untyped(field) else ""
         kind = kind or _field_type(field)
         yield f"    {key}: {f'Required[{kind}]' if field.is_required() else kind}"
-    yield f"\nclass {name}({_module(model)}.{name}):"
-    yield f"    def __init__(self, **args: Unpack[{name}Dict]) -> None: ..."
+
+
+def _typed_constructor(model: type[BaseModel]) -> Iterator[str]:
+    name = model.__name__
+    yield f"    class {name}({_module(model)}.{name}):"
+    yield f"        def __init__(self, **args: Unpack[{name}Dict]) -> None: ..."
 
 
 def _is_untyped(field: FieldInfo) -> bool:
