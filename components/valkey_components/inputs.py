@@ -237,12 +237,6 @@ class Inputs(Generic[ArgsT_co]):
             known = False
         except pulumi.RunError as error:
             raise pulumi.RunError(resolution.masked(str(error))) from None
-        except (LookupError, ValueError):
-            # A validator that stopped at an unknown value may have missed an invalid one. `pulumi up` reports it.
-            if all(deferred in resolution.values for deferred in self._deferred.values()):
-                raise
-            value = None
-            known = False
         finally:
             resolver.reset(token)
         return OutputState(value, known=known, secret=not read.isdisjoint(resolution.secret))

@@ -374,6 +374,12 @@ class InstanceSettings(ComponentSettings):
         """`bootstrap`, if a Job copies the data. A followed source needs no Job."""
         return self.bootstrap if self.followed_source is None else None
 
+    def _problems(self) -> Iterator[Problem]:
+        # The manifests parse these values. They come first, so that no unrelated unknown Output postpones their check.
+        for problem in _directive_problems(self):
+            yield Problem(("config", *problem.path), problem.value, problem.reason)
+        yield from super()._problems()
+
 
 if TYPE_CHECKING:
     StringInput = pulumi.Input[str]
@@ -444,6 +450,8 @@ def ordinal_problems(path: Path, ordinal: int, replicas: int) -> Iterator[Proble
 
 def config_warnings(args: InstanceSettings) -> Iterator[str]:
     """Yield a warning for each valid setting that is unsafe or has no effect, and if memory use is unbounded."""
+    # Read the image first: while it is unknown, the values of `config` have not been validated.
+    known = catalog_of(args.server_image).kinds
     limit = args.resources.limits.memory
     maxmemory = args.config.get("maxmemory")
     if not limit and not memory_bytes(str(maxmemory or 0)):
@@ -458,7 +466,6 @@ def config_warnings(args: InstanceSettings) -> Iterator[str]:
         )
     if args.standby is not None and args.standby.source.tls is None:
         yield "standby.source has no tls, so its password and all data cross the network unencrypted"
-    known = catalog_of(args.server_image).kinds
     for name in args.config:
         if name in OBSOLETE_DIRECTIVES and name not in known:
             yield f"config.{name} has no effect, because this version of Valkey ignores it. Delete it"
@@ -496,16 +503,19 @@ def _secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Pro
             yield Problem((*path, "passwordSecret", "name"), own.name, reason)
 
 
+def _directive_problems(args: InstanceSettings) -> Iterator[Problem]:
+    """Yield the problems of Valkey's own directives, with paths below `config`."""
+    built_in = {name: str(value) for name, value in args.config.items() if not is_module_setting(name)}
+    return validate.check(built_in, args.server_image, cluster=args.cluster_mode, tls=args.tls is not None)
+
+
 def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
+    """Yield the conflicts between `config` and other keys. Directives that are invalid in themselves are skipped."""
     config = {name: str(value) for name, value in args.config.items()}
-    invalid: set[str | int] = set()
+    invalid = {name for problem in _directive_problems(args) for name in problem.path}
     known = catalog_of(args.server_image).kinds
-    built_in = {name: value for name, value in config.items() if not is_module_setting(name)}
-    for problem in (
-        *validate.check(built_in, args.server_image, cluster=args.cluster_mode, tls=args.tls is not None),
-        *module_setting_problems(config, args.modules),
-    ):
-        invalid |= set(problem.path)
+    for problem in module_setting_problems(config, args.modules):
+        invalid.update(problem.path)
         yield Problem(("config", *problem.path), problem.value, problem.reason)
     applied = (name for name in config if validate.is_applied(name, known, cluster=args.cluster_mode))
     for name, reason in _config_rules(args, replicas, {name: config[name] for name in applied if name not in invalid}):

@@ -331,8 +331,11 @@ class Model(DeferrableModel):
     @model_validator(mode="after")
     def _validate(self) -> Self:
         # The rules stop at the first deferred field. `Inputs` runs them again with the values.
+        found: list[Problem] = []
         with suppress(UnresolvedError):
-            raise_problems(self._problems())
+            for problem in self._problems():
+                found.append(problem)  # noqa: PERF402 - `list` would discard the problems before that field
+        raise_problems(found)
         return self
 
 

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any
+from unittest import mock
 
 import pulumi
 import pulumi_kubernetes as kubernetes
@@ -274,9 +275,21 @@ def test_known_values_are_validated_while_others_are_unknown() -> None:
 
 def test_rule_that_an_unknown_value_postpones_causes_no_traceback() -> None:
     args = {"config": {"maxmemory": "lots"}}
-    program = replica(lambda: {**args, "modules": unknown()}, preview=True)
+    program = replica(lambda: {**args, "version": unknown()}, preview=True)
     assert is_unknown(program["ConfigMap cache-config"].inputs["data"])
-    assert "config.maxmemory" in error_of(ValkeyReplica, lambda: {**args, "modules": known([])})
+    assert "config.maxmemory" in error_of(ValkeyReplica, lambda: {**args, "version": known("9.1")})
+
+
+@pytest.mark.parametrize("key", ["modules", "primary", "resources"])
+def test_unrelated_unknown_value_does_not_hide_an_invalid_directive(key: str) -> None:
+    message = error_of(ValkeyReplica, lambda: {"config": {"maxmemory": "lots"}, key: unknown()}, preview=True)
+    assert "config.maxmemory" in message
+
+
+@pytest.mark.parametrize("error", [KeyError, ValueError])
+def test_bug_in_a_manifest_is_not_taken_for_an_unknown_value(error: type[Exception]) -> None:
+    with mock.patch("valkey_components.servers.persists_data", side_effect=error), pytest.raises(error):
+        replica(lambda: {"restart": unknown()}, preview=True)
 
 
 def test_error_does_not_show_a_secret() -> None:
