@@ -9,8 +9,8 @@ import pytest
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, group_pods
 from tests.agent.pods import eventually
 from tests.desired_states import group_state
-from valkeyctl.agent.main import CONFIG_SYNC_DELAY_S
 
+APPLY_TIMEOUT_S = 10.0
 SINGLE_MEMBER = group_state(OWNER, INSTANCE, "replica", 0, persistent=True)
 
 
@@ -30,5 +30,5 @@ def test_server_loads_newer_of_rdb_and_aof(version: str, before: str, after: str
         # The agent applies the desired value right after startup, which writes the data in the other format.
         serving_since = time.monotonic()
         eventually(lambda: pods.execute(FIRST, "CONFIG", "GET", "appendonly") == ["appendonly", after], pods)
-        assert time.monotonic() - serving_since < CONFIG_SYNC_DELAY_S
+        assert time.monotonic() - serving_since < APPLY_TIMEOUT_S
         assert "WARNING" not in pods.logs()

@@ -266,18 +266,18 @@ def test_invalid_users_in_the_configmap_change_nothing(env: SyncEnv, user: dict[
 
 def test_new_pod_reads_the_passwords_before_its_server_starts(env: SyncEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     pod, api = env.pod, kube_client.connect(env.fake.kubeconfig, None)
-    monkeypatch.setattr(kube_client, "connect", lambda *_: api)
+    monkeypatch.setattr("valkeyctl.agent.config.users.connect", lambda *_: api)
     pod.stopping.set()
     assert pod.thread is not None
     pod.thread.join()
     (pod.environment.run / "users.hashes").unlink()
 
     env.fake.fault = lambda _method, path: 403 if "/secrets/" in path else None
-    assert not initialize_users(pod.environment, Log(to=pod.log))
+    initialize_users(pod.environment, Log(to=pod.log))
     pod.restart()
     assert not accepts(pod, "app", "one"), "the server starts, and the user has no password"
 
     env.fake.fault = lambda _method, _path: None
-    assert initialize_users(pod.environment, Log(to=pod.log))
+    initialize_users(pod.environment, Log(to=pod.log))
     pod.restart()
     assert accepts(pod, "app", "one")

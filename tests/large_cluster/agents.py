@@ -17,8 +17,9 @@ from tests.unit.agent.fakes import FakeMonitor, FakeReporter, fake_local
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.metrics.collector import AgentCollector
+from valkeyctl.agent.reconcile.cluster import ClusterReconcilePolicy
 from valkeyctl.agent.reconcile.health import check_cluster
-from valkeyctl.agent.reconcile.leader import ClusterReconcilePolicy, Leader
+from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reporter import ClusterStatusReporter
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.startup.cluster import ClusterStartPolicy

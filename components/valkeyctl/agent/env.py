@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import (
@@ -20,12 +19,9 @@ from valkeyctl.dataplane.model import (
     pod_name,
     service_of_host,
 )
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, MEMORY_LIMIT_VARIABLE, WorkloadKind, bus_port
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
-
 
 AGENT_PORT = 9379
 """The HTTP port for kubelet probes and the peer API."""

@@ -12,7 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from email.message import Message
 from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException, parse_headers
+from http.client import HTTPConnection, HTTPException
+from http.server import BaseHTTPRequestHandler
 from typing import Any, TypeVar, cast
 
 from valkeyctl.agent.log import Log
@@ -47,7 +48,7 @@ class LimitedSocket(socket.socket):
     """A socket with one deadline for all operations, and a limit of MAX_MESSAGE_BYTES on what it receives.
 
     A socket's timeout applies to each read, so a peer that sends a byte now and then could keep a connection open
-    indefinitely. `socketserver` and `http.client` read through `recv_into` and write through `sendall`.
+    indefinitely. `http.server` and `http.client` read through `recv_into` and write through `sendall`.
     """
 
     deadline = 0.0
@@ -120,7 +121,6 @@ TIMEOUT_S = 2.0
 MAX_CONNECTIONS = 64
 """Connections that are served at the same time; further ones wait in the listen queue."""
 _POLL_S = 1.0
-_MAX_REQUEST_LINE_BYTES = 4096
 
 Route = Callable[[Request], Response]
 Check = Callable[[], tuple[bool, str]]
@@ -142,7 +142,8 @@ def probe(check: Check) -> Route:
 class AgentHttpServer(socketserver.ThreadingTCPServer):
     """A server that handles one request per connection, each in its own thread.
 
-    It does not use `http.server`, which is slow to import and looks up its own address in DNS. Both delay the start.
+    The base class is not `HTTPServer`, which only adds a DNS lookup of its own address. That lookup would block the
+    agent's start during a DNS outage.
     """
 
     allow_reuse_address = True
@@ -192,40 +193,53 @@ class AgentHttpServer(socketserver.ThreadingTCPServer):
             return Response(500, b"internal error; see the agent's log\n")
 
 
-class _Handler(socketserver.StreamRequestHandler):
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    default_request_version = "HTTP/1.0"  # In HTTP/0.9, the response to a malformed request would have no status.
     disable_nagle_algorithm = True
+    error_content_type = "text/plain; charset=utf-8"
+    error_message_format = "%(message)s\n"
 
     def handle(self) -> None:
         """Handle a single request. A client that disconnects or exceeds a limit is dropped without a response."""
         with contextlib.suppress(OSError):
-            try:
-                request = self._read()
-            except HTTPException as error:
-                self._write(Response(400, f"{error}\n".encode()))
-            else:
-                self._write(cast("AgentHttpServer", self.server).dispatch(request), with_body=request.method != "HEAD")
+            self.handle_one_request()
 
-    def _read(self) -> Request:
-        """Read the request (RFC 9112). Raises HTTPException if it is malformed."""
-        match self.rfile.readline(_MAX_REQUEST_LINE_BYTES).decode("latin-1").split(maxsplit=3):
-            case ["GET" | "HEAD" | "POST" as method, target, "HTTP/1.0" | "HTTP/1.1"]:
-                headers = _lower_case_headers(parse_headers(self.rfile))
-            case _:
-                raise HTTPException("expected a GET, HEAD or POST request")
-        length = headers.get("content-length", "0")
-        if "transfer-encoding" in headers:
+    def do_GET(self) -> None:
+        """Respond with the result of the request's route."""
+        try:
+            body = self._read_body()
+        except HTTPException as error:
+            self.send_error(HTTPStatus.BAD_REQUEST, str(error))
+            return
+        request = Request(self.command, self.path.partition("?")[0], _lower_case_headers(self.headers), body)
+        self._write(cast("AgentHttpServer", self.server).dispatch(request))
+
+    do_HEAD = do_POST = do_GET  # noqa: N815 - the base class defines the names
+
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class defines the name
+        """Log nothing, so that neither probes nor other clients can flood the log."""
+
+    def _read_body(self) -> bytes:
+        """Read the request's body. Raises HTTPException unless it has the announced length, within the limit."""
+        if "Transfer-Encoding" in self.headers:
             raise HTTPException("Transfer-Encoding is not supported")
+        length = self.headers.get("Content-Length", "0").strip()
         if not length.isdecimal() or len(length) > 9 or int(length) > MAX_MESSAGE_BYTES:
             raise HTTPException("Content-Length is invalid or too large")
         body = self.rfile.read(int(length))
         if len(body) < int(length):
             raise HTTPException("the body is shorter than Content-Length")
-        return Request(method, target.partition("?")[0], headers, body)
+        return body
 
-    def _write(self, response: Response, *, with_body: bool = True) -> None:
+    def _write(self, response: Response) -> None:
         # A route may take longer than the deadline of the request, so the response has its own.
         cast("LimitedSocket", self.connection).deadline = time.monotonic() + TIMEOUT_S
-        headers = {**response.headers, "Content-Length": len(response.body), "Connection": "close"}
-        head = f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}\r\n"
-        head += "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        self.wfile.write(f"{head}\r\n".encode("latin-1") + (response.body if with_body else b""))
+        self.send_response_only(response.status)
+        for name, value in response.headers.items():
+            self.send_header(name, value)
+        self.send_header("Content-Length", str(len(response.body)))
+        self.send_header("Connection", "close")
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(response.body)

@@ -11,7 +11,6 @@ from copy import copy
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import replace_file
@@ -21,22 +20,16 @@ from valkeyctl.agent.server import client
 from valkeyctl.agent.server.client import BorrowedConnection, MalformedReplyError, ServerConnection
 from valkeyctl.agent.server.files import ServerFiles
 from valkeyctl.agent.server.monitor import PollQuery, ServerPoller
-from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.info import disk_problem
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.events import WARNING, record_event
 
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
-
-
 SERVER_TIMEOUT_S = 2.0
-API_AFTER_S = 1.0
-"""Maximum seconds by which the slow import of the API client is delayed to let the local server start first."""
 
 
 BORROW_TIMEOUT_S = 0.5
@@ -225,10 +218,6 @@ class LocalMember:
             state.fields, include_rdb=self.files.stops_writes_on_save_error()
         )
 
-    def await_server_start(self) -> None:
-        """Wait until the local server has started, for at most `API_AFTER_S`."""
-        Poll("the server's start", API_AFTER_S, 0.05).until(lambda: self.monitor.state.phase is not ServerPhase.DOWN)
-
     def api(self) -> Api:
         """Return the Kubernetes API client, which is created on first use. Raises KubeError."""
         return self._api
@@ -241,8 +230,6 @@ class LocalMember:
 
     @cached_property
     def _api(self) -> Api:
-        from valkeyctl.kube.api.client import connect  # noqa: PLC0415 - urllib3
-
         return connect(None, None)
 
 

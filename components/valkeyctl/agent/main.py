@@ -1,49 +1,36 @@
 """The agent's entry point, probes and threads, which are the same for all topologies.
 
-Each part runs in its own thread. The process exits on SIGTERM or when a thread fails. The server's start waits for the
-agent, so the parts that use the API server, which are slow to import, are loaded later (see `_needs_api_parts`).
+Each part runs in its own thread. The process exits on SIGTERM or when a thread fails.
 """
 
-# ruff: noqa: PLC0415 - the entry points of the parts that are imported late
 from __future__ import annotations
 
 import os
 import sys
 import threading
 import time
-from collections.abc import Callable
-from functools import cache
-from typing import TYPE_CHECKING, TypeVar
 
 from valkeyctl.agent import connectivity
+from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import SELF_CHECK_PATH, Environment, read_environment
-from valkeyctl.agent.http import AgentHttpServer, Request, Response, probe
+from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.memory.guard import MemoryGuard
+from valkeyctl.agent.metrics.collector import metrics_server
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
+from valkeyctl.agent.metrics.selfcheck import SelfCheck
 from valkeyctl.agent.peers.desired_state import has_source, read_mounted_state
 from valkeyctl.agent.recovery.empty_restart import EmptyRestartReporter
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.startup.gate import StartupGate
-from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads, Worker
+from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads
 from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
-if TYPE_CHECKING:
-    from valkeyctl.agent.metrics.collector import AgentCollector
-    from valkeyctl.agent.metrics.selfcheck import SelfCheck
-
-LONG_HOLD_S = 1.0
-"""Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
-NEW_INSTANCE_DELAY_S = 20.0
-"""Seconds to defer the slow imports in a new instance, which needs the CPU while `pulumi up` forms it."""
-CONFIG_SYNC_DELAY_S = 10.0
-"""Seconds by which the config sync starts after the reconcile loop. A new server's settings are already current."""
 HEARTBEAT_S = 10.0
 """The heartbeat timeout, in seconds, of the monitor, the startup gate and the HTTP server."""
-STARTUP_CHECK_S = 0.1
-"""Seconds between checks for parts to start, until the server is serving and the reconcile loop runs."""
 FAILURE_CHECK_S = 1.0
 """Seconds between checks for a failed thread, which ends the process."""
 LEASE_RELEASE_S = 2.0
@@ -54,8 +41,6 @@ DRAINED_S = 30.0
 In a scale-in, it must leave the Service before `pulumi up` resets it, which may precede the update of the mounted
 desired state. Afterward, a member that remains in that state becomes ready again, or it would block evictions.
 """
-
-Part = TypeVar("Part")
 
 
 class Readiness:
@@ -118,7 +103,6 @@ class Agent:
     def __init__(self, environment: Environment, log: Log) -> None:
         """Create and connect the parts. Raises OSError if the port or the shared volume cannot be used."""
         self._environment, self._log = environment, log
-        self._created_at = time.monotonic()
         self._threads = Threads(log)
         self._topology = create_topology(environment, log)
         self._local = self._topology.local
@@ -128,8 +112,8 @@ class Agent:
         checks = {"/started": readiness.started, "/ready": readiness.ready, "/alive": self._threads.alive}
         probes = {path: probe(check) for path, check in checks.items()}
         routes, address = {**probes, **self._topology.routes()}, environment.address
-        self._self_check = created_once(self._create_self_check)
-        routes[SELF_CHECK_PATH] = lambda request: self._self_check().respond(request)
+        self._self_check = SelfCheck(self._local, self._topology.peers, self._threads, self._topology.mode)
+        routes[SELF_CHECK_PATH] = self._self_check.respond
         if "KUBERNETES_SERVICE_HOST" in os.environ:
             routes[connectivity.PATH] = connectivity.connectivity_route(os.environ, environment.agent_port)
             # A port-forward connects to the Pod's loopback address.
@@ -140,23 +124,9 @@ class Agent:
         """Run until SIGTERM or until a thread fails, and return whether none failed. Call it in the main thread."""
         shutdown = ShutdownSignal(self._threads.stopping)
         env = self._environment
-        needs_user_sync = not initialize_users(env, self._log)
-        self._start_server_parts()
-        if (server := metrics_server(self._local, self._topology.gate, self._self_check)) is not None:
-            self._threads.start("metrics", HEARTBEAT_S, server.run)
+        initialize_users(env, self._log)
+        self._start_threads()
         self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=round(time.process_time(), 3))
-        config_sync_at: float | None = None
-        pause_s = STARTUP_CHECK_S
-        while not shutdown.wait(pause_s):
-            if config_sync_at is None and (needs_user_sync or self._needs_api_parts()):
-                self._topology.start_reconcile(self._threads)
-                self._threads.start("empty-restart", API_HEARTBEAT_S, self._empty_restarts.run)
-                config_sync_at = time.monotonic() + (0.0 if needs_user_sync else CONFIG_SYNC_DELAY_S)
-            if config_sync_at is not None and (time.monotonic() >= config_sync_at or self._appendonly_differs()):
-                self._start_config_sync()
-                break
-            is_settled = config_sync_at is not None and self._local.monitor.state.serving
-            pause_s = FAILURE_CHECK_S if is_settled else STARTUP_CHECK_S
         while not shutdown.wait(FAILURE_CHECK_S):
             pass
         if not self._threads.failed and (mode := self._topology.mode) is not None:
@@ -166,114 +136,44 @@ class Agent:
         self._threads.join("leader", LEASE_RELEASE_S)
         return not self._threads.failed
 
-    def _start_server_parts(self) -> None:
-        """Start the threads that the server needs in order to start, fail over and stop."""
+    def _start_threads(self) -> None:
         self._threads.start("monitor", HEARTBEAT_S, self._local.monitor.run)
         self._threads.start("gate", HEARTBEAT_S, self._topology.gate.run)
         self._threads.start("http", HEARTBEAT_S, self._http.run)
         self._threads.start("reserve", HEARTBEAT_S, self._local.reserve.run)
-        self._threads.start("memory", HEARTBEAT_S, self._guard_memory)
+        self._threads.start("memory", HEARTBEAT_S, MemoryGuard(self._topology).run)
         self._topology.start(self._threads)
-
-    def _guard_memory(self, worker: Worker) -> None:
-        """Run the memory guard from the time at which a server first listens."""
-        while self._local.monitor.state.phase is ServerPhase.DOWN and not worker.stopping.wait(STARTUP_CHECK_S):
-            worker.beat()
-        from valkeyctl.agent.memory.guard import MemoryGuard
-
-        MemoryGuard(self._topology).run(worker)
-
-    def _create_self_check(self) -> SelfCheck:
-        from valkeyctl.agent.metrics.selfcheck import SelfCheck
-
-        return SelfCheck(self._local, self._topology.peers, self._threads, self._topology.mode)
-
-    def _start_config_sync(self) -> None:
-        from valkeyctl.agent.config.sync import ConfigSync
-
+        self._threads.start("empty-restart", API_HEARTBEAT_S, self._empty_restarts.run)
         self._threads.start("config", API_HEARTBEAT_S, ConfigSync(self._local.with_own_api(), self._topology.peers).run)
         if (file := self._environment.exporter_password_file) is not None:
             exporter = ExporterPasswordSync(self._environment, file, self._log)
             self._threads.start("exporter", API_HEARTBEAT_S, exporter.run)
-
-    def _needs_api_parts(self) -> bool:
-        """Return whether to import the parts that use the API server.
-
-        They are needed if a start has been held for `LONG_HOLD_S`, or if the server is serving and there may be
-        something to reconcile.
-        """
-        held_since, now = self._topology.gate.held_since, time.monotonic()
-        if held_since is not None and now - held_since > LONG_HOLD_S:
-            return True
-        may_be_formed = self._environment.desired_state_file.exists() or now - self._created_at > NEW_INSTANCE_DELAY_S
-        return self._local.monitor.state.serving and may_be_formed
-
-    def _appendonly_differs(self) -> bool:
-        """Return whether `appendonly` on the running server differs from the spec.
-
-        That is urgent: until the server writes the configured file (AOF or RDB), a crash loses writes.
-        """
-        aof_enabled = self._local.monitor.state.fields.get("aof_enabled")
-        return aof_enabled is not None and self._local.files.appendonly_differs(aof_enabled=aof_enabled != "0")
+        if (server := metrics_server(self._local, self._topology.gate, self._self_check)) is not None:
+            self._threads.start("metrics", HEARTBEAT_S, server.run)
 
 
 def create_topology(environment: Environment, log: Log) -> AgentTopology:
-    """Import and create the parts of only this topology and failover mode. Raises OSError for the shared volume."""
-    if environment.architecture == CLUSTER:
-        from valkeyctl.agent.topology.cluster import ClusterTopology
+    """Create the parts of this Pod's topology and failover mode. Raises OSError for the shared volume.
 
-        return ClusterTopology(environment, log)
-    from valkeyctl.agent.topology.replication import ReplicationTopology
+    Only these parts are imported, because the server's start waits until Python has compiled every import (ADR 0011).
+    """
+    if environment.architecture == CLUSTER:
+        from valkeyctl.agent.topology.cluster import ClusterAgent  # noqa: PLC0415
+
+        return ClusterAgent(environment, log)
+    from valkeyctl.agent.topology.replication import ReplicationAgent  # noqa: PLC0415
 
     if environment.architecture == FAILOVER:
-        from valkeyctl.agent.failover.sentinel.mode import SentinelMode
+        from valkeyctl.agent.failover.sentinel.mode import SentinelMode  # noqa: PLC0415
 
-        return ReplicationTopology(environment, log, SentinelMode)
+        return ReplicationAgent(environment, log, SentinelMode)
     if environment.automatic_failover_s is not None:
-        from valkeyctl.agent.failover.lease.mode import LeaseFailover
+        from valkeyctl.agent.failover.lease.mode import LeaseFailover  # noqa: PLC0415
 
-        return ReplicationTopology(environment, log, LeaseFailover)
-    from valkeyctl.agent.failover.manual import ManualMode
+        return ReplicationAgent(environment, log, LeaseFailover)
+    from valkeyctl.agent.failover.manual import ManualMode  # noqa: PLC0415
 
-    return ReplicationTopology(environment, log, ManualMode)
-
-
-def created_once(create: Callable[[], Part]) -> Callable[[], Part]:
-    """Return a function that calls `create` on first use, and returns that result from then on. Thread-safe."""
-    cached, lock = cache(create), threading.Lock()
-
-    def get() -> Part:
-        with lock:
-            return cached()
-
-    return get
-
-
-def metrics_server(
-    local: LocalMember, gate: StartupGate, self_check: Callable[[], SelfCheck]
-) -> AgentHttpServer | None:
-    """Return a server for the metrics, or None if the port is taken, which must not stop the agent.
-
-    It has its own port and connection limit. The NetworkPolicy can therefore admit scrapers without exposing the peer
-    API, and scrapers cannot use up the connections of the kubelet's probes. The first scrape imports prometheus_client,
-    so that the server's start does not wait for it.
-    """
-    environment, log = local.environment, local.log
-
-    @created_once
-    def collector() -> AgentCollector:
-        from valkeyctl.agent.metrics.collector import AgentCollector, StatusWatch
-
-        return AgentCollector(local, gate, StatusWatch(local), self_check())
-
-    def scrape(request: Request) -> Response:
-        return collector().respond(request)
-
-    try:
-        return AgentHttpServer(environment.address, environment.metrics_port, {"/metrics": scrape}, log)
-    except OSError as error:
-        log.warning("metrics", f"cannot serve metrics on port {environment.metrics_port}: {error}")
-        return None
+    return ReplicationAgent(environment, log, ManualMode)
 
 
 def main() -> None:

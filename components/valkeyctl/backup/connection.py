@@ -10,19 +10,16 @@ from __future__ import annotations
 import select
 import socket
 import ssl
-import sys
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, BinaryIO, NoReturn, Self, cast
+from typing import Any, BinaryIO, NoReturn, Self, cast
 
 from valkeyctl.backup.report import PermanentError
+from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.connection.wire import encode, open_tcp, read_replies
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import one_line
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.connection.client import Command
 
 CONNECT_TIMEOUT_S = 10.0
 REPLY_TIMEOUT_S = 120.0
@@ -121,7 +118,7 @@ class Connection:
         """Return the next `count` replies."""
         with self._translating_errors():
             # A `DUMP` payload has no size limit.
-            return read_replies(self._reader, count, self._raise_reply, sys.maxsize)
+            return read_replies(self._reader, count, self._raise_reply)
 
     def expect_ok(self, count: int) -> None:
         """Read `count` replies that must all be `OK`. Much faster than `read_many`."""

@@ -25,7 +25,6 @@ from datetime import UTC, datetime
 from hashlib import sha256
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 from valkeyctl.backup.report import PermanentError
@@ -34,9 +33,7 @@ from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.records.status import InstanceStatus
 
 MANIFEST_FILE = "manifest.json"
 HOLD_FILE = "hold"

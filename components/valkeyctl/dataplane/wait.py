@@ -5,12 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.operation import SILENT, Operation
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.deadline import Deadline
 
 T = TypeVar("T")
 

@@ -12,15 +12,12 @@ import time
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of, timestamp
 from valkeyctl.kube.labels import MANAGER
 from valkeyctl.kube.pods.workloads import name_of, shard_of
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
 
 NORMAL, WARNING = "Normal", "Warning"
 #: The limit on step Events per `EventRecorder`. Without it, a cluster of 128 shards would flood the namespace.

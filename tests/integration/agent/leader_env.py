@@ -15,8 +15,9 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.reconcile.cluster import ClusterReconcilePolicy
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
-from valkeyctl.agent.reconcile.leader import ClusterReconcilePolicy, Leader
+from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reconcile.lock import ReconcileLock, ReconcileResult
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker

@@ -124,9 +124,6 @@ def test_a_route_that_raises_is_logged_and_the_server_continues(server: Server) 
     "data",
     [
         b"hello\r\n\r\n",
-        b"DELETE /ready HTTP/1.1\r\n\r\n",
-        pytest.param(b"GET /ready?" + b"x" * 5000 + b" HTTP/1.1\r\n\r\n", id="long request line"),
-        pytest.param(b"GET /ready HTTP/1.1\r\n" + b"X: x\r\n" * 101 + b"\r\n", id="too many headers"),
         b"GET /ready HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
         b"GET /ready HTTP/1.1\r\nContent-Length: 3\r\n\r\nab",
         b"GET /ready HTTP/1.1\r\nContent-Length: \xb2\r\n\r\n",
@@ -138,6 +135,19 @@ def test_a_malformed_request_is_rejected(server: Server, data: bytes) -> None:
     with server.connect(data) as client:
         client.shutdown(socket.SHUT_WR)
         assert receive(client).startswith(b"HTTP/1.1 400 ")
+
+
+@pytest.mark.parametrize(
+    ("data", "status"),
+    [
+        pytest.param(b"DELETE /ready HTTP/1.1\r\n\r\n", 501, id="method"),
+        pytest.param(b"GET /ready?" + b"x" * (1 << 16) + b" HTTP/1.1\r\n\r\n", 414, id="long request line"),
+        pytest.param(b"GET /ready HTTP/1.1\r\n" + b"X: x\r\n" * 101 + b"\r\n", 431, id="too many headers"),
+    ],
+)
+def test_an_unsupported_request_is_rejected(server: Server, data: bytes, status: int) -> None:
+    with server.connect(data) as client:
+        assert receive(client).startswith(b"HTTP/1.1 %d " % status)
 
 
 def test_the_size_limit_includes_the_headers(server: Server) -> None:

@@ -23,9 +23,8 @@ from valkeyctl.agent.failover.base import link_silence_s
 from valkeyctl.agent.files import AppliedConfig, Passwords
 from valkeyctl.agent.http import AgentHttpServer, Request, Response
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.main import metrics_server
 from valkeyctl.agent.metrics import exporter
-from valkeyctl.agent.metrics.collector import AgentCollector, StatusWatch
+from valkeyctl.agent.metrics.collector import AgentCollector, StatusWatch, metrics_server
 from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
@@ -193,7 +192,7 @@ def test_occupied_metrics_port_does_not_stop_the_agent() -> None:
 def test_reference_lists_exactly_the_served_metrics(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     local = fake_local(environment=replace(ENVIRONMENT, metrics_port=0, tls=tmp_path))
     monkeypatch.setattr(StatusWatch, "current", lambda _self: InstanceStatus(""))
-    server = metrics_server(local, Mock(held_since=None), lambda: SELF_CHECK)
+    server = metrics_server(local, Mock(held_since=None), SELF_CHECK)
     assert server is not None
     with server:
         text = server.dispatch(Request("GET", "/metrics")).body.decode()

@@ -16,6 +16,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
 
+from valkeyctl.agent import counters
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.credential_sync import ConnectionSecretSync
 from valkeyctl.agent.config.live import (
@@ -31,7 +32,6 @@ from valkeyctl.agent.config.live import (
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.config.watches import Watches
-from valkeyctl.agent.counters import counters
 from valkeyctl.agent.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig, read_consistent
 from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.peers.client import Peers
@@ -389,7 +389,7 @@ class ConfigSync:
 
     def _report_drift(self, restored: Collection[str]) -> None:
         if restored:
-            counters.drift_reverted["config"] += 1
+            counters.CONFIG_DRIFT_REVERTED.inc()
             self._events.warn(DRIFT_REASON, f"reverted a manual change: {', '.join(restored)}")
 
 

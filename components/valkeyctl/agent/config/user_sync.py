@@ -10,11 +10,11 @@ import threading
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+from valkeyctl.agent import counters
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.render import RenderError
 from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
 from valkeyctl.agent.config.watches import Watches
-from valkeyctl.agent.counters import counters
 from valkeyctl.agent.files import read_shared
 from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
@@ -165,7 +165,7 @@ class UserSync:
         if planned:
             self._log.info(SOURCE, f"applied the ACL: {_describe(planned, before, after)}")
         if drifted := changed - planned:
-            counters.drift_reverted["acl"] += 1
+            counters.ACL_DRIFT_REVERTED.inc()
             self._events.warn(DRIFT_REASON, f"reverted a manual change to the ACL: {_describe(drifted, before, after)}")
 
 

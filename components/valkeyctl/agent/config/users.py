@@ -2,8 +2,6 @@
 
 The ConfigMap lists the users, and their passwords come from Secrets through the API server. Mounting those Secrets
 would replace the Pods whenever a user is added. Only hashes are stored, and only on the memory volume.
-
-The startup gate imports this module, so the slow Kubernetes client is imported on first use (ADR 0011).
 """
 
 from __future__ import annotations
@@ -18,9 +16,11 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import USERS, AppliedConfig, read_consistent, read_shared, replace_file
 from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
 from valkeyctl.kube.labels import LOCKOUT_KEY
 from valkeyctl.kube.records.serialization import decode, encode
+from valkeyctl.kube.secrets import read_user_secret
 
 Hashes = Mapping[str, tuple[str, ...]]
 """The password hashes of each user, by name."""
@@ -84,32 +84,24 @@ class AppliedUsers:
         replace_file(AppliedConfig(self.environment.run).kept / LOCKOUT_KEY, json.dumps(locked).encode(), durable=True)
 
 
-def initialize_users(environment: Environment, log: Log) -> bool:
+def initialize_users(environment: Environment, log: Log) -> None:
     """Store the users of a new Pod with their passwords, so that its server accepts them from the start. Idempotent.
 
-    Returns False if some users cannot authenticate until `UserSync` runs, because their Secrets could not be read or
-    because clients are locked out. Neither holds the server's start.
+    A user whose Secret cannot be read gets its password from `UserSync` later. That does not hold the server's start.
     """
     applied = AppliedUsers(environment)
     try:
         users, hashes = applied.specs, applied.hashes
-        is_complete = not applied.is_locked
         if users:
             applied.write_specs(users)
         if missing := [user for user in users if user.secret and user.name not in hashes]:
             found = _read_hashes(environment.namespace, missing, log)
             applied.write_hashes({**hashes, **found})
-            is_complete &= len(found) == len(missing)
     except (OSError, ValueError) as error:
         log.warning(SOURCE, f"cannot initialize the users: {error}")
-        return False
-    return is_complete
 
 
 def _read_hashes(namespace: str, users: Sequence[UserSpec], log: Log) -> Hashes:
-    from valkeyctl.kube.api.client import connect  # noqa: PLC0415 - urllib3
-    from valkeyctl.kube.secrets import read_user_secret  # noqa: PLC0415 - valkey-py
-
     hashes: dict[str, tuple[str, ...]] = {}
     try:
         api = connect(None, None).with_timeout(API_TIMEOUT_S).with_retries(API_TIMEOUT_S)

@@ -5,8 +5,8 @@ import time
 from dataclasses import dataclass
 from enum import StrEnum
 
+from valkeyctl.agent import counters
 from valkeyctl.agent.config.live import ConfigSetError
-from valkeyctl.agent.counters import counters
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import PodEvents
@@ -115,7 +115,8 @@ class MemoryGuard:
 
     def _check(self, usage: Usage) -> float:
         """Act on the usage, and return the seconds until the next check."""
-        counters.memory_usage_bytes, counters.memory_limit_bytes = usage.used, usage.limit
+        counters.MEMORY_USAGE.set(usage.used)
+        counters.MEMORY_LIMIT.set(usage.limit)
         budget, now, last = MemoryBudget(usage.limit), time.monotonic(), self._last
         if not usage.child:
             self._base = usage.used
@@ -167,7 +168,8 @@ class MemoryGuard:
         if self._waiting and waited_s < (pressure.bound_s or self._stall_s):
             pause_ms = int((GUEST_PAUSE_S - waited_s) * 1000) if pressure.is_guest else THROTTLE_PAUSE_MS
             self._pause.renew(pause_ms, max_queued=reading.budget.reserve // 4)
-            counters.write_throttle_s, self._paused_at = counters.write_throttle_s + now - self._paused_at, now
+            counters.WRITE_THROTTLE.inc(now - self._paused_at)
+            self._paused_at = now
             self._waiting = pressure
             if not waited_s:
                 self._events.warn(MemoryEvent.THROTTLED, f"delaying writes: {pressure.cause}")
@@ -195,7 +197,7 @@ class MemoryGuard:
     def _report_end(self, reading: Reading, cause: str) -> None:
         """Report that a fork or a full sync was ended, with the limit that the whole of it would have needed."""
         self._retrying |= not (find_pressure(reading, waiting=True) or Pressure(Cause.CHILD)).is_guest
-        counters.children_ended += 1
+        counters.CHILDREN_ENDED.inc()
         now, buffered = time.monotonic(), max((int(one["omem"]) for one in reading.syncing), default=0)
         duration_s = fork_duration_s(reading.info, now - self._forked_at)
         writing_s = max((self._since if self._waiting else now) - self._forked_at, 0.1)

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import math
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
-from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, REGISTRY, generate_latest
-from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, REGISTRY, disable_created_metrics, generate_latest
+from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
-from prometheus_client.utils import floatToGoString
 
+from valkeyctl.agent import counters
 from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.config.watches import Watches
-from valkeyctl.agent.counters import counters
-from valkeyctl.agent.http import Request, Response
+from valkeyctl.agent.http import AgentHttpServer, Request, Response
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.selfcheck import SelfCheck
 from valkeyctl.agent.server.state import ServerState
@@ -27,7 +25,6 @@ from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.labels import job_status_name, status_name
 from valkeyctl.kube.records.status import InstanceStatus, parse_status
 
-FAILOVER_BUCKETS_S = (0.5, 1, 2.5, 5, 10, 15, 30, 60, 120, math.inf)
 STATUS_SHARDS = 8
 """The number of shards whose agents report the instance's status.
 
@@ -71,7 +68,7 @@ class AgentCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current values."""
-        yield from _recorded_metrics()
+        yield from counters.REGISTRY.collect()
         yield from self._member_gauges()
         yield from self._certificate_gauges()
         if self._environment.member.shard < STATUS_SHARDS and (status := self._status.current()) is not None:
@@ -128,45 +125,21 @@ class AgentCollector(Collector):
         yield _gauge(f"{prefix}_expiration_timestamp_seconds", "End of a mounted file's validity.", ["file"], ends)
 
 
-def _recorded_metrics() -> Iterator[Metric]:
-    """Yield the values in `counters`."""
-    failovers_s = counters.failover_durations_s
-    for name, description, total in (
-        ("reconcile_errors", "Reconciles that could not repair the instance.", counters.reconcile_errors),
-        ("failovers", "Promotions of the local server after its primary failed.", len(failovers_s)),
-        ("switchovers", "Promotions of the local server while its primary was running.", counters.switchovers),
-        ("lease_renewals", "Attempts to renew the primary Lease.", counters.lease_renewals),
-        ("lease_renewal_errors", "Failed attempts to renew the primary Lease.", counters.lease_renewal_errors),
-        ("write_throttle_seconds", "Time for which the memory guard delayed writes.", counters.write_throttle_s),
-        ("children_ended", "Child processes that the memory guard ended.", counters.children_ended),
-    ):
-        yield CounterMetricFamily(f"valkey_agent_{name}_total", description, total)
-    for name, description, label, totals in (
-        ("drift_reverted", "Manual changes to the server that the agent reverted.", "kind", counters.drift_reverted),
-        ("reconciles", "Reconciles that this agent attempted.", "outcome", counters.reconciles),
-    ):
-        family = CounterMetricFamily(f"valkey_agent_{name}_total", description, labels=[label])
-        for label_value, total in totals.items():
-            family.add_metric([label_value], total)
-        yield family
-    for name, description, size in (
-        ("memory_usage", "Memory of the server container, without clean page cache.", counters.memory_usage_bytes),
-        ("memory_limit", "Memory limit of the server container; 0 if it has none.", counters.memory_limit_bytes),
-    ):
-        yield GaugeMetricFamily(f"valkey_agent_{name}_bytes", description, size)
-    for name, description in (
-        ("link_up", "Whether the source responds, and the local server is linked to it."),
-        ("lag_bytes", "Bytes of the source's replication stream that the local server has not applied."),
-        ("lag_seconds", "Time since the last moment up to which the instance has all writes of the source."),
-    ):
-        value = counters.source.get(name)
-        yield _gauge(f"valkey_agent_source_{name}", description, [], {} if value is None else {(): value})
-    yield HistogramMetricFamily(
-        "valkey_agent_failover_duration_seconds",
-        "Time from the last contact with the failed primary to the promotion of the local server.",
-        buckets=[(floatToGoString(bound), sum(one <= bound for one in failovers_s)) for bound in FAILOVER_BUCKETS_S],
-        sum_value=sum(failovers_s),
-    )
+def metrics_server(local: LocalMember, gate: StartupGate, self_check: SelfCheck) -> AgentHttpServer | None:
+    """Return a server for the metrics, or None if the port is taken, which must not stop the agent.
+
+    It has its own port and connection limit. The NetworkPolicy can therefore admit scrapers without exposing the peer
+    API, and scrapers cannot use up the connections of the kubelet's probes. The server of prometheus_client limits
+    neither the number nor the duration of connections.
+    """
+    disable_created_metrics()
+    environment = local.environment
+    routes = {"/metrics": AgentCollector(local, gate, StatusWatch(local), self_check).respond}
+    try:
+        return AgentHttpServer(environment.address, environment.metrics_port, routes, local.log)
+    except OSError as error:
+        local.log.warning("metrics", f"cannot serve metrics on port {environment.metrics_port}: {error}")
+        return None
 
 
 def _role_of(state: ServerState, member_name: str) -> Role | None:

@@ -10,14 +10,11 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
-from valkeyctl.agent.counters import counters
+from valkeyctl.agent import counters
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server.client import MalformedReplyError, replication_info
 from valkeyctl.agent.server.state import ServerState
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.peers.group import ReplicationGroup
 
 Silence = Callable[[ServerState], float]
 """Returns for how many seconds a replica's primary has been silent, or 0 if the silence is within normal bounds.
@@ -90,6 +87,7 @@ class PromotionCounter:
         if self._fence_check is not None:
             self._fence_check.join(FENCE_CHECK_S)
         if self._primary_failed:
-            counters.failover_durations_s += (since_contact_s,)
+            counters.FAILOVER_DURATION.observe(since_contact_s)
+            counters.FAILOVERS.inc()
         else:
-            counters.switchovers += 1
+            counters.SWITCHOVERS.inc()

@@ -1,7 +1,7 @@
 """The agent's check of what it needs only in a failover, and the replacement of a rejected token (ADR 11).
 
 A check runs only when `valkeyctl status`, `pulumi up` or a scrape needs its result. It changes nothing: its writes are
-dry runs, which pass through authorization and admission like real ones. This module is slow to import.
+dry runs, which pass through authorization and admission like real ones.
 """
 
 from __future__ import annotations
@@ -15,9 +15,12 @@ from contextlib import suppress
 from dataclasses import replace
 from enum import StrEnum
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
+from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.http import Request, Response
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.threads import Threads
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.credentials import substitute_token
@@ -28,12 +31,6 @@ from valkeyctl.kube.labels import CLUSTER, primary_service_name, system_secret_n
 from valkeyctl.kube.leases.primary import primary_lease_path
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import read_desired_state
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.failover.base import FailoverMode
-    from valkeyctl.agent.local_member import LocalMember
-    from valkeyctl.agent.peers.client import Peers
-    from valkeyctl.agent.threads import Threads
 
 SOURCE = "self-check"
 API_TIMEOUT_S, PEER_TIMEOUT_S = 3.0, 1.0

@@ -1,4 +1,4 @@
-"""The addresses of a replication group's Pods, from the API server instead of DNS (ADR 0013). Slow to import.
+"""The addresses of a replication group's Pods, from the API server instead of DNS (ADR 0013).
 
 Servers and Sentinels know each other by the host names of their Pods. Many clusters cache those names for 30 s, and a
 replaced Pod can be the primary much sooner. The agent therefore watches the EndpointSlices from which DNS answers. It

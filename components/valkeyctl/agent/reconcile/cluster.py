@@ -1,6 +1,6 @@
 """The reconciler of a cluster, and the switchover that protects its majority (ADR 17).
 
-The flow of a reconcile is in `heal`. This module is slow to import, so it is loaded on demand.
+The flow of a reconcile is in `heal`.
 """
 
 from __future__ import annotations
@@ -8,10 +8,14 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import lru_cache, partial
 
-from valkeyctl.agent.reconcile.heal import ReconcileReporter
-from valkeyctl.agent.reconcile.lock import Outcome, ReconcileResult
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
+from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
+from valkeyctl.agent.reconcile.lock import Outcome, ReconcileContext, ReconcilePolicy, ReconcileResult
 from valkeyctl.agent.reconcile.placement import MAX_PROMOTIONS, PlacementCheck
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
@@ -27,6 +31,7 @@ from valkeyctl.dataplane.view import Phase, View
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
+from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus
 
 CLUSTER_TIMEOUT_S = 90.0
@@ -186,3 +191,23 @@ class MajorityGuard:
         status, not_ready_reason = cluster_status(self._spec, view, reporter.status)
         if not status.failure and (reporter.completed or reporter.has_tolerance_changed(status)):
             reporter.write_status(status, not_ready_reason, "")
+
+
+class ClusterReconcilePolicy(ReconcilePolicy):
+    """The health check and the reconciler of a cluster."""
+
+    def __init__(self, environment: Environment) -> None:
+        self.labels_own_pod = environment.may_patch_pods
+        # The loop sees the same poll repeatedly, and a large node table is slow to check.
+        self._check_cluster = lru_cache(maxsize=1)(partial(check_cluster, environment))
+
+    def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
+        """Check the local node's view of the cluster."""
+        return self._check_cluster(state, members)
+
+    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+        """Repair the cluster, or check its placement."""
+        reporter = ReconcileReporter.begin(context, state, status)
+        if context.placement is not None:
+            return MajorityGuard(reporter, context.placement).run()
+        return heal(ClusterHealer(reporter), reporter)

@@ -2,7 +2,7 @@
 
 An agent uses the same planner as `pulumi up`, with two restrictions: it never accepts data loss, and it only moves
 toward the state that `pulumi up` published. The flow is the same for all topologies; what differs is behind
-`Healer`. This module is slow to import, so it is loaded on demand.
+`Healer`.
 """
 
 from __future__ import annotations

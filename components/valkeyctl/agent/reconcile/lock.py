@@ -108,7 +108,7 @@ class ReconcilePolicy(Protocol):
         ...
 
     def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
-        """Import the planners, and reconcile the instance toward `state`. Raises as `heal.heal`."""
+        """Reconcile the instance toward `state`. Raises as `heal.heal`."""
         ...
 
     def on_desired_state(self, api: Api, state: DesiredState | None) -> None:

@@ -15,23 +15,20 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
+from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.cluster.startup_rules import is_replica_of
 from valkeyctl.agent.files import replace_file
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.failover.base import FailoverMode
-    from valkeyctl.agent.peers.group import ReplicationGroup
 
 BUSY_LIMIT_S = 20.0
 """Seconds for which a script may block the server. It is shorter than `repl-timeout`, so replicas are still in sync."""

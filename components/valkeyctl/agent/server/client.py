@@ -1,8 +1,8 @@
 """The agent's connections to Valkey servers and Sentinels.
 
-`ServerConnection` is for what the data plane's `Client` cannot do. It reaches the local server over its Unix socket,
-exposes the file descriptor for `select`, returns error replies verbatim, and stays open while the server replies
-LOADING. It does not use valkey-py, whose import would be 30% of the CPU time for which the server's start waits.
+`ServerConnection` adapts a valkey-py connection to what the agent's safety rules need. It exposes the socket, whose
+closing shows at once that the server has exited. It returns error replies verbatim, and stays open while the server
+replies LOADING, so that a loading server is not mistaken for one that is down.
 
 A connection never retries a command and never reconnects. Fencing depends on that (ADR 0015): a command such as
 `REPLICAOF NO ONE` may reach only the server process that was checked over the same connection.
@@ -16,9 +16,14 @@ import socket
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Any, cast
+
+import valkey
+from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # The version is pinned exactly.
 
 from valkeyctl.dataplane.auth.acl import NO_EVICT, OPERATOR
-from valkeyctl.dataplane.connection.wire import encode, open_tcp, read_replies
+from valkeyctl.dataplane.connection.client import SocketConnection
+from valkeyctl.dataplane.connection.wire import open_tcp
 from valkeyctl.dataplane.errors import ConnectFailedError, ReplyError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.server_info import ServerInfo
@@ -26,8 +31,6 @@ from valkeyctl.dataplane.server_info import ServerInfo
 Command = Sequence[str | int | bytes]
 TlsHandshake = Callable[[socket.socket], socket.socket]
 """A function that does the TLS handshake on a new connection. Raises OSError."""
-MAX_STRING_BYTES = 512 << 20
-"""The longest string in a reply, which is the default of `proto-max-bulk-len`."""
 
 
 @dataclass(frozen=True)
@@ -49,6 +52,15 @@ class MalformedReplyError(Exception):
     """A reply that is not valid RESP, or that has an unexpected type."""
 
 
+class _VerbatimErrorParser(_RESP2Parser):
+    """A parser that returns error replies. By default, valkey-py strips their codes, and disconnects after some."""
+
+    @classmethod
+    def parse_error(cls, response: str) -> Any:
+        """Return the error reply as a value."""
+        return RawErrorReply(response)
+
+
 class ServerConnection:
     """One connection to one server, for one thread. After a failure, every further command raises OSError."""
 
@@ -64,8 +76,18 @@ class ServerConnection:
         except BaseException:
             plain.close()
             raise
-        sock.settimeout(timeout_s)
-        self._socket, self._reader = sock, sock.makefile("rb")
+        self._socket = sock
+        # valkey-py reconnects silently after a failure. It then gets the same, closed socket, so the command fails.
+        self._connection = SocketConnection(
+            open_socket=lambda: sock,
+            host=address,
+            port=port,
+            socket_timeout=timeout_s,
+            parser_class=_VerbatimErrorParser,
+            lib_name=None,
+            lib_version=None,
+        )
+        self._connection.connect()
 
     def authenticate(self, password: bytes, user: str = "") -> RawErrorReply | None:
         """Send AUTH, by default for the `default` user, and return the error reply if any. Raises as `execute`."""
@@ -79,13 +101,13 @@ class ServerConnection:
         """
         self.send(*commands)
         with self._closing_on_error():
-            return read_replies(self._reader, len(commands), RawErrorReply, MAX_STRING_BYTES)
+            return [cast("Reply", self._connection.read_response(disconnect_on_error=False)) for _ in commands]
 
     def send(self, *commands: Command) -> None:
         """Send commands without reading a reply. Raises TimeoutError or ConnectionResetError."""
-        request = b"".join(map(encode, commands))
+        request = self._connection.pack_commands(commands)
         with self._closing_on_error():
-            self._socket.sendall(request)
+            self._connection.send_packed_command(request, check_health=False)
 
     def fileno(self) -> int:
         """Return the file descriptor, for `select`. It becomes readable when the server closes the connection."""
@@ -106,8 +128,7 @@ class ServerConnection:
 
     def _disconnect(self) -> None:
         with contextlib.suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)  # Ends a read in another thread, which holds the reader's lock.
-        self._reader.close()
+            self._socket.shutdown(socket.SHUT_RDWR)  # Ends a read in another thread.
         with contextlib.suppress(OSError):
             self._socket.close()
 
@@ -117,11 +138,15 @@ class ServerConnection:
         try:
             yield
         except BaseException as error:
-            was_closed = self._reader.closed
+            was_closed = self.fileno() < 0
             self._disconnect()
-            if was_closed or (isinstance(error, OSError | EOFError) and not isinstance(error, TimeoutError)):
-                raise ConnectionResetError(f"the server closed the connection: {error}") from error
-            if isinstance(error, ValueError):
+            if isinstance(error, valkey.TimeoutError):
+                raise TimeoutError("timed out") from error
+            if was_closed or isinstance(error, valkey.ConnectionError):
+                # valkey-py wraps an OS error in a message of its own.
+                cause = error.__context__ if isinstance(error.__context__, OSError) else "end of stream"
+                raise ConnectionResetError(f"the server closed the connection: {cause}") from error
+            if isinstance(error, valkey.InvalidResponse | ValueError):
                 raise MalformedReplyError("the reply is not valid RESP") from error
             raise
 
@@ -137,7 +162,7 @@ class BorrowedConnection(ServerConnection):
 
     def __init__(self, lender: ServerConnection, give_back: Callable[[], None]) -> None:
         """Share the socket of `lender`. The first call of `close` calls `give_back`."""
-        self._socket, self._reader = lender._socket, lender._reader  # noqa: SLF001 - the base class
+        self._socket, self._connection = lender._socket, lender._connection  # noqa: SLF001 - the base class
         self._give_back: Callable[[], None] | None = give_back
 
     def close(self) -> None:

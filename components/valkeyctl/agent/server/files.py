@@ -41,16 +41,6 @@ class ServerFiles:
             return False
         return bool(settings.get("save")) and settings.get("stop-writes-on-bgsave-error") != "no"
 
-    def appendonly_differs(self, *, aof_enabled: bool) -> bool:
-        """Return whether the server's AOF state, `aof_enabled`, differs from the configured `appendonly`.
-
-        That happens when the server was started with the newer of the AOF and the RDB file (ADR 0012).
-        """
-        try:
-            return (self._settings().get("appendonly") == "yes") is not aof_enabled
-        except OSError:
-            return False
-
     def startup_rules(self) -> Timeouts:
         """Return the startup gate's timeouts, derived from the configured `cluster-node-timeout`."""
         with suppress(OSError, KeyError, ValueError):

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import socket
-from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import read_consistent
 from valkeyctl.agent.server.client import TlsHandshake
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.connection.tls import Certificates
+from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates, client_context
 
 
 def mounted_certificates(environment: Environment) -> Certificates | None:
     """Read the currently mounted certificates, or return None without TLS. Raises OSError."""
     if environment.tls is None:
         return None
-    from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates  # noqa: PLC0415 - only with TLS
-
     contents = read_consistent(environment.tls / name for name in (CA_FILE, CERT_FILE, KEY_FILE))
     return Certificates(*(text.decode(errors="replace") for text in contents.values()))
 
@@ -32,8 +27,6 @@ def tls_handshake(environment: Environment, host: str = "") -> TlsHandshake | No
         return None
 
     def handshake(plain: socket.socket) -> socket.socket:
-        from valkeyctl.dataplane.connection.tls import client_context  # noqa: PLC0415 - only with TLS
-
         mounted = mounted_certificates(environment)
         assert mounted is not None  # noqa: S101 - environment.tls is set
         return client_context(mounted).wrap_socket(plain, server_hostname=host or environment.host)

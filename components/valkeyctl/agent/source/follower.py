@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.agent.counters import counters
+from valkeyctl.agent import counters
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import PING_S, MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
@@ -133,7 +133,7 @@ class SourceFollower:
             self._session.close()
             self._log.info(LOG_SOURCE, f"stopped replicating from {self._session.source.address}: {reason}")
         self._session = None
-        counters.source = {}
+        counters.SOURCE.values = {}
 
     def _observe(self, source: SourceConfig | None, began_at: float) -> None:
         """Observe `source`, or close the relay if that is left to another member."""
@@ -151,7 +151,7 @@ class SourceFollower:
             "lag_bytes": report.lag_bytes,
             "lag_seconds": report.lag_s,
         }
-        counters.source = {name: float(value) for name, value in gauges.items() if value is not None}
+        counters.SOURCE.values = {name: float(value) for name, value in gauges.items() if value is not None}
 
     def _attach(self, source: SourceConfig, upstream: Member) -> None:
         """Point the local server at the relay or at another member, unless it is a primary. Idempotent."""

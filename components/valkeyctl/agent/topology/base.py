@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from valkeyctl.agent import http
+from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server import client
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import Threads
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.failover.base import FailoverMode
 
 
 class AgentTopology(Protocol):
@@ -37,9 +35,5 @@ class AgentTopology(Protocol):
         ...
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle failover and the preStop hook."""
-        ...
-
-    def start_reconcile(self, threads: Threads) -> None:
-        """Import the parts that reconcile through the API server, and start their threads."""
+        """Start the threads that handle failover, the preStop hook and reconciles."""
         ...

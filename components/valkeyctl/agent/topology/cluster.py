@@ -1,7 +1,5 @@
 """The parts of a cluster member's agent."""
 
-# ruff: noqa: PLC0415
-
 from __future__ import annotations
 
 from collections.abc import Mapping
@@ -17,6 +15,8 @@ from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.metrics.promotions import PromotionCounter, bus_silence_s
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.reconcile.cluster import ClusterReconcilePolicy
+from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.recovery.busy import ClusterBusyGuard
 from valkeyctl.agent.reporter import ClusterStatusReporter
 from valkeyctl.agent.server import client
@@ -28,7 +28,7 @@ from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads
 
 
-class ClusterTopology:
+class ClusterAgent:
     """The `AgentTopology` of a cluster member. The cluster bus handles failover, assisted by `TakeoverLoop`."""
 
     mode = None
@@ -67,16 +67,11 @@ class ClusterTopology:
         return {self._peer_api.path: self._peer_api.route(self._status_for)}
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle takeover, a busy server and the preStop hook."""
+        """Start the threads that handle takeover, a busy server, the preStop hook and reconciles."""
         threads.start("upstream", 10.0, self._upstream.run)
         threads.start("takeover", 10.0, self._takeover.run)
         threads.start("busy", 30.0, self._busy.run)
         threads.start("prestop", 30.0, self._pre_stop.run)
-
-    def start_reconcile(self, threads: Threads) -> None:
-        """Import and start the reconcile loop."""
-        from valkeyctl.agent.reconcile.leader import ClusterReconcilePolicy, Leader
-
         policy = ClusterReconcilePolicy(self.local.environment)
         threads.start("leader", API_HEARTBEAT_S, Leader(self.local, self.peers, policy).run)
 

@@ -1,12 +1,9 @@
 """The parts of a replication group's agent. What differs by failover mode is behind `FailoverMode`."""
 
-# ruff: noqa: PLC0415
-
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
@@ -19,46 +16,39 @@ from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.dns import write_hosts
 from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.peers.hosts import HostSync
+from valkeyctl.agent.reconcile.leader import Leader
+from valkeyctl.agent.reconcile.replication import ReplicationReconcilePolicy
+from valkeyctl.agent.reconcile.routing import ClientRouter
 from valkeyctl.agent.recovery.busy import ReplicationBusyGuard
 from valkeyctl.agent.reporter import ReplicationStatusReporter, StatusReporter
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.monitor import REPLICATION_POLL
 from valkeyctl.agent.shutdown.prestop import PreStop, ReplicationShutdown
 from valkeyctl.agent.source import report as source_report
+from valkeyctl.agent.source.follower import SourceFollower
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads, Worker
 from valkeyctl.kube.records.serialization import encode
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.source.follower import SourceFollower
-
 
 SOURCE_INTERVAL_S = 1.0
 """Seconds between passes of the `SourceLoop`."""
 
 
 class SourceLoop:
-    """The runner of the `SourceFollower`, which it creates on first use.
-
-    Its thread and its HTTP route are idle in an instance without a source, which never imports the follower.
-    """
+    """The runner of the `SourceFollower`. Its thread and its HTTP route are idle without a source."""
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
-        self._local = local
-        self._reporter = reporter
         self._group = group
-        self._follower: SourceFollower | None = None
+        self._follower = SourceFollower(local, reporter, group)
         self._requested = False
 
     def run(self, worker: Worker) -> None:
         """Run a pass every `SOURCE_INTERVAL_S` seconds while the instance may have a source, until the agent stops."""
         while worker.keep_running(SOURCE_INTERVAL_S):
-            if self._requested or self._group.desired.has_source or (self._follower and self._follower.is_active):
-                from valkeyctl.agent.source.follower import SourceFollower
-
+            if self._requested or self._group.desired.has_source or self._follower.is_active:
                 requested, self._requested = self._requested, False
-                self._follower = self._follower or SourceFollower(self._local, self._reporter, self._group)
                 self._follower.run_pass(refresh=requested)
 
     def handle_request(self, _request: Request) -> Response:
@@ -67,11 +57,11 @@ class SourceLoop:
         A request also makes the next pass read the desired state, whose mounted copy can be a minute old.
         """
         self._requested = True
-        report = None if self._follower is None else self._follower.report()
+        report = self._follower.report()
         return Response(200, f"{json.dumps(encode(report))}\n".encode(), {"Content-Type": "application/json"})
 
 
-class ReplicationTopology:
+class ReplicationAgent:
     """The `AgentTopology` of a replication group's member."""
 
     def __init__(self, environment: Environment, log: Log, mode_type: type[FailoverMode]) -> None:
@@ -81,6 +71,7 @@ class ReplicationTopology:
         self._group = group = ReplicationGroup(local, self.peers)
         self._status = status = ReplicationStatusReporter(local, group.desired)
         self.mode = status.mode = mode_type(local, status, group)
+        self._router = group.routing = ClientRouter(local, group, self.mode)
         self._source = SourceLoop(local, status, group)
         self._policy = ReplicationStartPolicy(local, status, group, self.mode)
         self.gate = StartupGate(local, self._policy)
@@ -112,32 +103,16 @@ class ReplicationTopology:
         return {**own, **self.mode.routes()}
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle failover, a busy server, the preStop hook, the source and the host names."""
+        """Start the threads that handle failover, a busy server, the preStop hook, the source and reconciles."""
         self.mode.start(threads)
         threads.start("busy", 30.0, self._busy.run)
         threads.start("prestop", 30.0, self._pre_stop.run)
         threads.start("source", 120.0, self._source.run)
         if self.local.environment.hosts_file is not None:
-            threads.start("hosts", API_HEARTBEAT_S, self._sync_hosts)
-
-    def _sync_hosts(self, worker: Worker) -> None:
-        self.local.await_server_start()
-        from valkeyctl.agent.peers.hosts import HostSync
-
-        HostSync(self.local.with_own_api(), self._group.dns).run(worker)
-
-    def start_reconcile(self, threads: Threads) -> None:
-        """Import and start the client routing loop and the reconcile loop."""
-        from valkeyctl.agent.reconcile.leader import Leader, ReplicationReconcilePolicy
-        from valkeyctl.agent.reconcile.routing import ClientRouter
-
-        local = self.local
-        group = self._group
-        mode = self.mode
-        group.routing = router = ClientRouter(local, group, mode)
-        policy = ReplicationReconcilePolicy(local.environment, self._status, group, mode, router)
-        threads.start("routing", API_HEARTBEAT_S, router.run)
-        threads.start("leader", API_HEARTBEAT_S, Leader(local, self.peers, policy).run)
+            threads.start("hosts", API_HEARTBEAT_S, HostSync(self.local.with_own_api(), self._group.dns).run)
+        policy = ReplicationReconcilePolicy(self.local.environment, self._status, self._group, self.mode, self._router)
+        threads.start("routing", API_HEARTBEAT_S, self._router.run)
+        threads.start("leader", API_HEARTBEAT_S, Leader(self.local, self.peers, policy).run)
 
     def _local_status(self) -> MemberStatus:
         return self._status.current_or_placeholder()

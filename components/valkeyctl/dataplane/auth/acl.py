@@ -1,7 +1,7 @@
 """The built-in ACL users of servers and Sentinels: their names, their rules, and the ACL file format (ADR 0020).
 
 Every rule must be valid on every supported version, because a server does not start with an unknown command in its ACL
-file. Agents import this module at startup, so it must not import anything slow (ADR 0011).
+file.
 """
 
 from __future__ import annotations

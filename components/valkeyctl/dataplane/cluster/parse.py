@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
+from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.info import (
     EMPTY_DATASET_BYTES,
     StillLoadingError,
@@ -29,10 +30,6 @@ from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Peer, Role
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.connection.client import Command
-
 
 CLUSTER_NODES: Command = ("CLUSTER", "NODES")
 OBSERVATION: tuple[Command, ...] = (

@@ -1,4 +1,4 @@
-"""The socket and the RESP2 protocol, for connections that cannot use valkey-py: https://valkey.io/topics/protocol/."""
+"""Sockets and RESP2, for replication streams and bulk copies: https://valkey.io/topics/protocol/."""
 
 import socket
 from collections.abc import Callable, Sequence
@@ -20,11 +20,11 @@ def encode(command: Sequence[str | int | bytes]) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
 
-def read_replies(reader: BinaryIO, count: int, on_error: Callable[[str], object], max_bytes: int) -> list[Any]:
+def read_replies(reader: BinaryIO, count: int, on_error: Callable[[str], object]) -> list[Any]:
     """Read `count` replies, each of which is bytes, an integer, None or a list of replies.
 
     `on_error` gets the text of an error reply, and either returns its value or raises. Raises OSError, EOFError if the
-    stream ends, and ValueError for a reply that is invalid or has a string of more than `max_bytes`.
+    stream ends, and ValueError for a reply that is invalid.
     """
     replies: list[Any] = []
     for _ in range(count):
@@ -37,12 +37,12 @@ def read_replies(reader: BinaryIO, count: int, on_error: Callable[[str], object]
             replies.append(int(value))
         elif value == b"-1" and kind in (_BULK, _ARRAY):
             replies.append(None)
-        elif kind == _BULK and 0 <= (size := int(value)) <= max_bytes:
+        elif kind == _BULK and (size := int(value)) >= 0:
             replies.append(reader.read(size))
             if reader.read(2) != b"\r\n":
                 raise EOFError("end of stream")
         elif kind == _ARRAY:
-            replies.append(read_replies(reader, int(value), on_error, max_bytes))
+            replies.append(read_replies(reader, int(value), on_error))
         elif kind == _SIMPLE:
             replies.append(value)
         elif kind == _ERROR:

@@ -1,16 +1,11 @@
-"""The clients of a primary that gives up its role: their route, and their disconnection at its demotion (ADR 0014).
-
-Agents import this module at startup, so it must not import anything slow (ADR 0011).
-"""
+"""The clients of a primary that gives up its role: their route, and their disconnection at its demotion (ADR 0014)."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import Protocol, cast
 
+from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.model import Address, Member
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.connection.client import Command
 
 MAX_FENCE_S = 5.0
 """Seconds after which a fenced primary counts as abandoned by its switchover, and is demoted."""

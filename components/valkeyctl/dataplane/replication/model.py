@@ -1,7 +1,4 @@
-"""The desired and the observed state of a replication group, parsed from `INFO`.
-
-Agents import this module at startup, so it must not import anything slow (ADR 0011).
-"""
+"""The desired and the observed state of a replication group, parsed from `INFO`."""
 
 from __future__ import annotations
 
@@ -9,8 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
+from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.info import (
     ListedReplica,
     StillLoadingError,
@@ -25,9 +23,6 @@ from valkeyctl.dataplane.info import (
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, member_of_host
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.view import Absent, Observation, ObservedServer, Role, Unreachable
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.connection.client import Command
 
 MEMBER_TIMEOUT_S = 10.0
 """Seconds to wait for unresponsive members before the best responding member is promoted."""

@@ -1,20 +1,14 @@
-"""The spec of Sentinel monitoring, and the records of an observation.
-
-Agents import this module at startup, so it must not import anything slow (ADR 0011).
-"""
+"""The spec of Sentinel monitoring, and the records of an observation."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.replication.model import Outcome, ServerView
 from valkeyctl.dataplane.view import Absent, Unreachable
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.replication.model import Outcome, ServerView
 
 PROMOTED = ("reconf_slaves", "update_config")
 """The `failover-state` values in which the replica has already been promoted."""

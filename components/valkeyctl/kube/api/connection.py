@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any, cast
 from urllib.parse import unquote, urlsplit
+from urllib.request import getproxies, proxy_bypass
 
 import urllib3
 from urllib3.connection import HTTPConnection, port_by_scheme
@@ -95,9 +96,7 @@ def proxy_of(target: ApiTarget) -> str | None:
 
 def _proxy_from_environment(server: str) -> str | None:
     if not any(name.lower().endswith("_proxy") for name in os.environ):
-        return None
-    from urllib.request import getproxies, proxy_bypass  # noqa: PLC0415 - slow, and agents rarely have a proxy
-
+        return None  # Unlike kubectl, `getproxies` would fall back to the system settings of macOS and Windows.
     parts = urlsplit(server)
     host = parts.hostname or ""
     proxies = getproxies()

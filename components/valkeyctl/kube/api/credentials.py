@@ -10,6 +10,7 @@ import datetime
 import json
 import os
 import ssl
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -113,8 +114,6 @@ def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
 
 
 def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
-    import subprocess  # noqa: PLC0415 - agents run no plugin, and must not pay for the import
-
     command = str(spec.get("command") or "")
     # As in kubectl, a bare name is looked up in PATH, and any other relative path starts at the kubeconfig's directory.
     program = file_of({**target.user, "command": command}, "command") if os.sep in command else command

@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.model import Member, member_of_host, pod_name
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, timestamp
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REPLICA, instance_labels, primary_lease_name
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
 
 # The Lease exists only with Lease failover, in which the agents elect the primary.
 #

@@ -8,10 +8,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, member_of_host, pod_name
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, age_s, condition_of, path_of, terminating
 from valkeyctl.kube.labels import (
@@ -35,9 +36,6 @@ from valkeyctl.kube.pods.workloads import (
     requested_members,
     workload_path,
 )
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
 
 M = TypeVar("M", bound=Member)
 

@@ -11,8 +11,9 @@ import json
 import re
 from collections.abc import Collection, Iterable, Iterator
 from http import HTTPStatus
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
 from valkeyctl.kube.labels import (
@@ -24,9 +25,6 @@ from valkeyctl.kube.labels import (
     WorkloadKind,
 )
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
 
 
 def workload_path(kind: WorkloadKind, namespace: str | None, name: str | None = None) -> str:

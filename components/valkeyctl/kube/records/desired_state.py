@@ -16,7 +16,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout
 from valkeyctl.dataplane.errors import InvalidSlotsError
@@ -32,6 +32,7 @@ from valkeyctl.dataplane.model import (
 )
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.view import CONFIGURATION_WARNING, Condition, Status
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.api.objects import AddedMetadata, Object, owner_of, path_of
 from valkeyctl.kube.labels import (
@@ -44,9 +45,6 @@ from valkeyctl.kube.labels import (
     pod_host,
 )
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
 
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.

@@ -7,14 +7,11 @@ write the progress of a bootstrap but not this record, so only this one permits 
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import TYPE_CHECKING
 
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import LOCKOUT_KEY
 from valkeyctl.kube.records.desired_state import desired_state_path
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
 
 _DISCARD_KEY = "discard"
 

@@ -13,11 +13,12 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, timestamp
 from valkeyctl.kube.labels import (
@@ -41,9 +42,6 @@ from valkeyctl.kube.records.desired_state import (
 )
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 from valkeyctl.kube.records.source import SourceRecord
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
 
 _MAX_STEPS_KEPT = 100
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.

@@ -8,17 +8,18 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from valkeyctl.agent.counters import counters
+from valkeyctl.agent import counters
 from valkeyctl.agent.failover.lease.fencing import Timing
 from valkeyctl.agent.failover.lease.state import ObservedLease
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.wait import Clock
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError
 from valkeyctl.kube.api.objects import Object, with_added
+from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.leases.primary import (
     HolderIdentity,
@@ -28,10 +29,6 @@ from valkeyctl.kube.leases.primary import (
     primary_lease_path,
 )
 from valkeyctl.kube.records.desired_state import read_desired_state
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
-
 
 API_TIMEOUT_S = 2.0
 """Timeout of one request to the API server, in seconds."""
@@ -148,8 +145,6 @@ class LeaseClient:
 
     def follow(self, worker: Worker) -> None:
         """Watch the Lease until the agent stops. Raises RuntimeError if the watch thread dies."""
-        from valkeyctl.kube.api.watch import ObjectWatch  # noqa: PLC0415 - urllib3, after the server has started
-
         while (api := self._connected()) is None:
             if not worker.keep_running(POLL_S):
                 return
@@ -216,15 +211,18 @@ class LeaseClient:
         if api is None:
             return
         sent_at = self.tried_at = self._now()
-        counters.lease_renewals += write.is_renewal
+        if write.is_renewal:
+            counters.LEASE_RENEWALS.inc()
         try:
             obj = api.replace(self._path, write.body)
         except (ApiConflictError, ApiInvalidError):
             # The Lease was modified, deleted or recreated since it was read.
-            counters.lease_renewal_errors += write.is_renewal
+            if write.is_renewal:
+                counters.LEASE_RENEWAL_ERRORS.inc()
             self._poll()
         except KubeError as error:
-            counters.lease_renewal_errors += write.is_renewal
+            if write.is_renewal:
+                counters.LEASE_RENEWAL_ERRORS.inc()
             self._failed(error)
         else:
             self.update_cache(obj)

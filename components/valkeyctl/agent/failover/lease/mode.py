@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
 
 from valkeyctl.agent import http
 from valkeyctl.agent.failover.base import FailoverMode, StartAs
@@ -186,14 +185,9 @@ class LeaseFailover(FailoverMode):
         """Start the HA loop and its helper threads. That for DNS has no heartbeat, because an outage blocks it."""
         threads.start("lease-dns", math.inf, lambda worker: self._peers.resolve_names(worker.stopping))
         threads.start("lease-fence", 30.0, self._enforce_deadline)
-        threads.start("lease-client", 30.0, partial(self._after_server_start, self._lease_client.run))
-        threads.start("lease-follow", 30.0, partial(self._after_server_start, self._lease_client.follow))
+        threads.start("lease-client", 30.0, self._lease_client.run)
+        threads.start("lease-follow", 30.0, self._lease_client.follow)
         threads.start("failover", 30.0, self._run)
-
-    def _after_server_start(self, run: Callable[[Worker], None], worker: Worker) -> None:
-        self._local.await_server_start()
-        if worker.keep_running():
-            run(worker)
 
     def _run(self, worker: Worker) -> None:
         notified_primary = None

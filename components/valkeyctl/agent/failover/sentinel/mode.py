@@ -16,6 +16,7 @@ from dataclasses import replace
 from valkeyctl.agent.failover.base import FailoverMode, StartAs, link_silence_s
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, StuckFailovers
 from valkeyctl.agent.failover.sentinel.forced import force_failover
+from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler
 from valkeyctl.agent.failover.sentinel.rules import StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet, SentinelUserSync
 from valkeyctl.agent.failover.switchover import SOURCE, GroupSwitchover
@@ -33,6 +34,7 @@ from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.reconcile import loop
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
 from valkeyctl.kube.records.desired_state import read_desired_state
@@ -442,9 +444,6 @@ class SentinelSwitchover(GroupSwitchover, Operation):
             self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {cause}")
 
     def _reconcile(self, target: Member, timeout_s: float) -> None:
-        from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler  # noqa: PLC0415 - valkey-py
-        from valkeyctl.dataplane.reconcile import loop  # noqa: PLC0415 - not needed for a start
-
         self._target = target
         env = self._local.environment
         group = self._group

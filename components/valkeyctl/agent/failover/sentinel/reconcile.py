@@ -1,4 +1,4 @@
-"""An agent's reconciler of the Sentinels, which also switches over through them. Slow to import."""
+"""An agent's reconciler of the Sentinels, which also switches over through them."""
 
 from __future__ import annotations
 
