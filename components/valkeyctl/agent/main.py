@@ -23,6 +23,7 @@ from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.metrics.selfcheck import SelfCheck
 from valkeyctl.agent.peers.desired_state import has_source, read_mounted_state
 from valkeyctl.agent.recovery.empty_restart import EmptyRestartReporter
+from valkeyctl.agent.recovery.lost_writes import LostWriteDetector
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads
@@ -108,6 +109,7 @@ class Agent:
         self._local = self._topology.local
         self._empty_restarts = EmptyRestartReporter(self._local)
         self._local.monitor.listeners.append(self._empty_restarts.on_poll)
+        self._local.monitor.listeners.append(LostWriteDetector(self._local, self._topology).on_poll)
         readiness = Readiness(self._local, self._topology.gate)
         checks = {"/started": readiness.started, "/ready": readiness.ready, "/alive": self._threads.alive}
         probes = {path: probe(check) for path, check in checks.items()}

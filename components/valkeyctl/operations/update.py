@@ -47,6 +47,7 @@ from valkeyctl.operations.auth import secret_distribution
 from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config.verify import verify_config, verify_modules
+from valkeyctl.operations.data_loss import await_loss_reports, forget_removed_shards, report_new_losses
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
@@ -92,7 +93,8 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     Raises:
         ChangeRefusedError: The instance was lost, and would be recreated without its data.
         LeaseHeldError: Another process holds the instance's Lease.
-        UpdateFailedError: The desired state was not reached, or a load balancer has no usable address.
+        UpdateFailedError: The desired state was not reached, a load balancer has no usable address, or a shard came
+            back empty without `allowDataLoss`.
         KubeError: A Kubernetes request failed.
     """
     desired = topology.desired
@@ -131,12 +133,12 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
                 engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
             _pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
-            _warn_of_empty_restart(previous, read_status(api, ref.namespace, ref.instance), engine)
         write_finished(api, ref.namespace, ref.instance)
         # Only now have the members stopped redirecting clients to these ports.
         release_node_ports(desired, api)
     for family in (agent_name(ref.instance), backup_name(ref.instance)):
         CodeStore(api, ref.namespace, family, [ref.owner]).delete_unused(engine)
+    report_new_losses(previous, desired, api, engine)
     return outputs
 
 
@@ -158,12 +160,6 @@ def _record_new_warnings(recorder: EventRecorder, previous: DesiredState | None,
     for reason, message in spec.warnings.items():
         if previous is None or reason not in previous.warnings:
             recorder.warning(reason, message)
-
-
-def _warn_of_empty_restart(before: InstanceStatus | None, after: InstanceStatus | None, engine: Engine) -> None:
-    """Warn if a shard lost its data during the update. The instance is Ready all the same."""
-    if before and after and after.empty_restart != before.empty_restart and after.empty_restart_warning:
-        engine.warn(after.empty_restart_warning)
 
 
 def _has_finished(status: InstanceStatus | None) -> bool:
@@ -269,6 +265,8 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
             _publish(topology.desired, context.api, formed=True)
             bootstrap.run(updater)
         result = updater.finish()
+        forget_removed_shards(session)
+        await_loss_reports(session, context)
         context.check_interrupted()  # Only the holder of the Lease may record success.
     except ValkeyctlError as error:
         raise _report_failure(error, updater, reporter) from error

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import datetime
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.api.objects import age_s
+from valkeyctl.kube.records.serialization import JSON_KEY
 
 LOSS_WARNING_S = 24 * 3600
 """Seconds for which `valkeyctl status`, previews and updates repeat the warning about a loss."""
 _MAX_CAUSE_LENGTH = 400
+
+
+@dataclass(frozen=True)
+class ShardContents:
+    """The `run_id` of the server that was last a shard's primary, and whether it had keys."""
+
+    run_id: str = field(default="", metadata={JSON_KEY: "runId"})
+    has_keys: bool = field(default=False, metadata={JSON_KEY: "hasKeys"})
 
 
 @dataclass(frozen=True)

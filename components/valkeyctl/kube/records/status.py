@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import datetime
 import json
+import re
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -32,7 +33,7 @@ from valkeyctl.kube.labels import (
     status_name,
 )
 from valkeyctl.kube.records.bootstrap import BootstrapRecord
-from valkeyctl.kube.records.data_loss import LOSS_WARNING_S, LostWrites
+from valkeyctl.kube.records.data_loss import LOSS_WARNING_S, LostWrites, ShardContents
 from valkeyctl.kube.records.desired_state import (
     DesiredState,
     delete_desired_state,
@@ -44,6 +45,8 @@ from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 from valkeyctl.kube.records.source import SourceRecord
 
 _MAX_STEPS_KEPT = 100
+#: Each shard has its own key, so that the agents do not overwrite each other.
+_CONTENTS_KEY = re.compile(r"contents\.s([0-9]+)")
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.
 ORIGINAL_STATUS: Mapping[str, str] = {"original": "true"}
 #: Release 0.2 wrote these to the status, where they count until a Job writes them again.
@@ -162,6 +165,7 @@ class InstanceStatus:
         held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
         empty_restart: When a shard last restarted without data, and the last backup before that or "". Only
             `write_empty_restart` writes it.
+        contents: The last primary of each shard, and whether it had keys. Only `write_contents` writes them.
         lost_writes: The last known loss of acknowledged writes. Only `write_lost_writes` writes it.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
         source: The position of the data in the stream of the source. Only `write_source` writes it.
@@ -191,6 +195,7 @@ class InstanceStatus:
     held_backups: tuple[str, ...] = field(default=(), compare=False)
     last_verification: BackupEvent | None = field(default=None, compare=False)
     empty_restart: BackupEvent | None = field(default=None, compare=False)
+    contents: Mapping[int, ShardContents] = field(default_factory=dict[int, ShardContents], compare=False)
     lost_writes: LostWrites | None = field(default=None, compare=False)
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
     original: bool = field(default=False, compare=False)
@@ -351,6 +356,12 @@ def write_empty_restart(api: Api, namespace: str, instance: str, restart: Backup
     api.merge(_path(namespace, instance), {"data": {"emptyRestart": None if restart is None else _json(restart)}})
 
 
+def write_contents(api: Api, namespace: str, instance: str, contents: Mapping[int, ShardContents]) -> None:
+    """Record the contents of these shards, and keep the others. Idempotent. Raises like `write_last_backup`."""
+    data = {f"contents.s{shard}": _json(record) for shard, record in contents.items()}
+    api.merge(_path(namespace, instance), {"data": data})
+
+
 def write_lost_writes(api: Api, namespace: str, instance: str, loss: LostWrites) -> None:
     """Record that acknowledged writes were lost. Idempotent. Raises like `write_last_backup`."""
     api.merge(_path(namespace, instance), {"data": {"lostWrites": _json(loss)}})
@@ -488,6 +499,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         last_verification=_load(data, "lastVerification", BackupEvent),
         zones=_load(data, ZONES_KEY, Mapping[str, str]) or {},
         empty_restart=_load(data, "emptyRestart", BackupEvent),
+        contents=_load_contents(data),
         lost_writes=_load(data, "lostWrites", LostWrites),
         source=_load(data, "source", SourceRecord),
         owner=owner_of(config_map),
@@ -536,6 +548,14 @@ def _load(data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
         return decode(kind, json.loads(data[key]))
     except (KeyError, ValueError, RecursionError):
         return None
+
+
+def _load_contents(data: Mapping[str, str]) -> dict[int, ShardContents]:
+    contents: dict[int, ShardContents] = {}
+    for key in data:
+        if (match := _CONTENTS_KEY.fullmatch(key)) and (record := _load(data, key, ShardContents)):
+            contents[int(match[1])] = record
+    return contents
 
 
 def _json(value: object) -> str:
