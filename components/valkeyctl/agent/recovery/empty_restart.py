@@ -40,6 +40,9 @@ class EmptyRestartReporter:
         self._was_down = False
         self._empty_since: float | None = None
         """The Unix time at which the server was found down and without data, until it is synchronized or checked."""
+        self._has_keys = False
+        self._exited_with_keys = False
+        """Whether the server that exited then had keys. That covers a crash before its record was written."""
         self._recorded: ShardContents | None = None
         """The last record that this agent wrote, unless the server has been a replica since."""
         self._emptied_at = float("-inf")
@@ -51,8 +54,11 @@ class EmptyRestartReporter:
             with suppress(OSError):  # The startup gate reports an unreadable volume.
                 if self._local.files.data().kind is DataKind.NONE:
                     self._empty_since = time.time()
+                    self._exited_with_keys = self._has_keys
         elif state.link_up or state.fields.get("rdb_last_load_keys_loaded", "0") != "0":
             self._empty_since = None
+        if state.serving:
+            self._has_keys = state.has_keys
         if state.is_replica:
             self._recorded = None
         self._was_down = is_down
@@ -89,7 +95,7 @@ class EmptyRestartReporter:
             return True
         env = self._local.environment
         status = read_status(self._local.api(), env.namespace, env.instance)
-        if status is not None and _had_keys(status, env.member.shard, empty_since):
+        if status is not None and (self._exited_with_keys or _had_keys(status, env.member.shard, empty_since)):
             if not self._stays_primary(state.run_id):
                 return False
             self._report(status)
