@@ -29,9 +29,11 @@ from valkeyctl.kube.records.status import (
     mark_destroying,
     write_status,
 )
+from valkeyctl.kube.records.storage import storage_from
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.pods.deleted_claims import read_deleted_claims, retain_volumes
 from valkeyctl.operations.pods.watch import pods_left_after
 from valkeyctl.operations.props import (
     WRITE_RETRY_S,
@@ -51,6 +53,11 @@ def begin_deletion(props: Props, engine: Engine, urn: str) -> None:
     """
     ref = instance_ref_of(props)
     _mark_deleting(ref, urn)
+    volumes = storage_from(props.get("volumes"))
+    if volumes.size and volumes.retain:
+        # These PVCs cannot be retained, and go as soon as the Pods have stopped.
+        api = kube_client(ref)
+        retain_volumes(api, read_deleted_claims(MemberDiscovery(api, ref.namespace, ref.instance)).values(), engine)
     if props.get("sentinel"):
         desired = parse_inputs(props)
         try:

@@ -35,6 +35,7 @@ from valkeyctl.operations import release
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.rollout import canary
 from valkeyctl.operations.topology import replication as replication_topology
+from valkeyctl.operations.updater import UpdateContext
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.version import VERSION
 
@@ -279,21 +280,30 @@ def test_release_is_recorded_only_after_a_pod_has_stayed_ready(fake: FakeApi, mo
         assert env.update()["release"] == "99.0.0"
 
 
-def test_empty_restart_during_an_update_is_reported_then_and_afterward(
-    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("has_consent", [False, True])
+def test_empty_restart_fails_only_its_own_update_and_only_without_consent(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, has_consent: bool
 ) -> None:
-    def report(method: str, path: str) -> None:
-        """Record the restart as an agent does, once the update has begun."""
-        if method != "GET" and DECLARED in path:
-            restart = json.dumps({"name": "", "time": datetime.now(UTC).isoformat()})
-            fake.objects[STATUS]["data"].setdefault("emptyRestart", restart)
+    def report_late(_: object, description: str) -> None:
+        """Report the restart as a slow agent does: only once the update waits for it."""
+        if "the agents to check" in description:
+            fake.objects[STATUS]["data"] |= {
+                "emptyRestart": json.dumps({"name": "", "time": datetime.now(UTC).isoformat()}),
+                "contents.s0": json.dumps({"runId": "new", "hasKeys": False}),
+            }
 
     with group_env(fake, monkeypatch, 0) as env:
         env.create()
-        inputs = env.inputs()
         assert "DATA LOSS" not in capsys.readouterr().err
-        fake.fault = report
-        env.provider.update("valkey/sessions", env.outs, inputs)
+        had_keys = json.dumps({"runId": "old", "hasKeys": True})
+        fake.objects[STATUS]["data"] |= {"contents.s0": had_keys, "contents.s1": had_keys}
+        monkeypatch.setattr(UpdateContext, "keep_waiting", report_late)
+        if has_consent:
+            env.update(allow_data_loss=True)
+            assert "DATA LOSS: a primary restarted empty" in capsys.readouterr().err
+        else:
+            with pytest.raises(UpdateFailedError, match="lost its data"):
+                env.update()
+        assert env.update()["phase"] == "Ready"
         assert "DATA LOSS: a primary restarted empty" in capsys.readouterr().err
-        env.inputs()
-        assert "DATA LOSS: a primary restarted empty" in capsys.readouterr().err
+        assert not json.loads(fake.objects[STATUS]["data"]["contents.s1"])["hasKeys"], "a removed shard has no keys"

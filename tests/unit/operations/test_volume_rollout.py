@@ -78,3 +78,23 @@ def test_next_volume_is_kept_until_the_new_one_has_the_data(problem: dict[str, o
 def test_volume_of_the_only_copy_is_not_replaced() -> None:
     spec = replace(SPEC, replicas=0, persistent=True)
     assert isinstance(next_step(formed(spec).view(), dict(rollout_pods([pod(A, VolumeChange.REPLACE)])), spec), Refuse)
+
+
+def on_deleted_claim(member: Member) -> PodState:
+    return replace(pod(member, VolumeChange.REPLACE), scheduled=True, volume_terminating=True)
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_rollout_completes_when_all_claims_are_deleted(replicas: int) -> None:
+    rollout = simulate_rollout(spec_of(2, replicas, persistent=True))
+    rollout.pods = {member: on_deleted_claim(member) for member in rollout.spec.members}
+    rollout.run()
+    assert sorted(rollout.replaced) == list(rollout.spec.members)
+
+
+def test_pod_that_keeps_the_only_volume_alive_is_never_stopped() -> None:
+    spec = replace(SPEC, replicas=0, persistent=True, accept_data_loss=True)
+    view = formed(spec).view()
+    assert isinstance(next_step(view, {A: on_deleted_claim(A)}, spec), Refuse)
+    crashed = replace(on_deleted_claim(A), outdated=True, server_running=False)
+    assert isinstance(next_step(unreachable(view, A), {A: crashed}, spec), Await)

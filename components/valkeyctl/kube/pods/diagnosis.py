@@ -24,6 +24,7 @@ from valkeyctl.kube.pods.state import (
     TERMINATING,
     PodState,
 )
+from valkeyctl.kube.pods.volumes import claim_name
 
 _PENDING_GRACE_S = 60.0
 """Seconds that a Pod may stay unscheduled without a reason before the advice includes it."""
@@ -114,7 +115,10 @@ def with_pod_problems(what: str, lines: Sequence[str]) -> str:
 
 
 def pod_conditions(states: Sequence[PodState]) -> tuple[Condition, ...]:
-    """Return the conditions PodsScheduled, PodsStarted and PodsOutdated, with the affected Pods and the causes."""
+    """Return the conditions PodsScheduled, PodsStarted and PodsOutdated, with the affected Pods and the causes.
+
+    VolumesKept is added only while it is false.
+    """
     unscheduled = [f for f in states if not f.scheduled]
     unstarted = [f for f in states if f.scheduled and (f.reason == NODE_LOST or f.terminating or not f.started)]
     fallback_reason = "PodAbsent" if all(f.phase == "Absent" for f in unscheduled) else "PodUnschedulable"
@@ -122,7 +126,25 @@ def pod_conditions(states: Sequence[PodState]) -> tuple[Condition, ...]:
         _condition("PodsScheduled", unscheduled, fallback_reason),
         _condition("PodsStarted", unstarted, "ContainersNotRunning"),
         _outdated_condition(states),
+        *_volume_conditions(states),
     )
+
+
+def _volume_conditions(states: Sequence[PodState]) -> tuple[Condition, ...]:
+    if not (names := [claim_name(state.pod) for state in _on_deleted_claims(states)]):
+        return ()
+    return (Condition("VolumesKept", Status.FALSE, "ClaimTerminating", describe_deleted_claims(names)),)
+
+
+def _on_deleted_claims(states: Sequence[PodState]) -> list[PodState]:
+    """Return the Pods with a terminating PVC, except those that are stopping, as in a change of volumes."""
+    return [state for state in states if state.volume_terminating and not state.terminating]
+
+
+def describe_deleted_claims(names: Sequence[str]) -> str:
+    """Return the warning about the PVCs with these names, which are terminating while their Pods still use them."""
+    subject = f"PVC {names[0]} is" if len(names) == 1 else f"PVCs {join_names(names)} are"
+    return f"{subject} Terminating: a deleted PVC's volume can be destroyed as soon as its Pod stops, as in a drain"
 
 
 def _outdated_condition(states: Sequence[PodState]) -> Condition:
@@ -136,8 +158,12 @@ def _outdated_condition(states: Sequence[PodState]) -> Condition:
 
 def pending_rollout(states: Sequence[PodState]) -> tuple[str, ...]:
     """Describe the rolling update that `pulumi up` would perform, or return () if no Pod is outdated."""
-    outdated = [state for state in states if state.outdated]
-    return (f"replace outdated Pods: {_names(outdated)}",) if outdated else ()
+    steps: list[str] = []
+    if outdated := [state for state in states if state.outdated]:
+        steps.append(f"replace outdated Pods: {_names(outdated)}")
+    if endangered := _on_deleted_claims(states):
+        steps.append(f"move the data to new volumes: {_names(endangered)}")
+    return tuple(steps)
 
 
 def mark_served_data(states: Iterable[PodState], outcomes: Iterable[object]) -> list[PodState]:

@@ -14,6 +14,7 @@ from valkeyctl.operations.change import Change
 from valkeyctl.operations.preflight import (
     checks,
     conflicts,
+    deleted_claims,
     immutable,
     lost,
     memory,
@@ -65,6 +66,8 @@ CHAIN = (
     Check(checks.refuse_orphan_removal, CHECK),  # Before the checks that treat orphaned Pods as missing.
     Check(storage.refuse_mismatch_with_existing, CHECK),
     Check(checks.warn_of_adoption, CHECK),
+    Check(deleted_claims.refuse_unless_movable, CHECK | CREATE | UPDATE, needs_servers=True),
+    Check(deleted_claims.warn_of_deleted_claims, CHECK),
     Check(volumes.refuse_stale_claims, CHECK),
     Check(volumes.refuse_unsafe_plans, CHECK),
     Check(temporary.check_temporary_replicas, CHECK),

@@ -24,6 +24,7 @@ from valkeyctl.kube.ownership import ObjectRef, kind_path
 from valkeyctl.kube.pods.volumes import Claim, read_claims
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.change import Change, PreflightInputs
+from valkeyctl.operations.preflight.deleted_claims import deleted_claims
 
 _CLAIM, _SET = "PersistentVolumeClaim", "StatefulSet"
 #: Rejections by RBAC or by a webhook without dry-run support. They say nothing about the change itself.
@@ -95,7 +96,10 @@ def larger_claims(change: Change) -> dict[str, str]:
         claim.name: claim.size
         for _, for_sentinels, _, desired in volume_sets(change)
         if desired and desired.size
-        for claim in _read_claims(change.new, change.new.objects, for_sentinels=for_sentinels)
+        for claim in (
+            *_read_claims(change.new, change.new.objects, for_sentinels=for_sentinels),
+            *deleted_claims(change, for_sentinels=for_sentinels).values(),
+        )
         if quantity(claim.size) > quantity(desired.size)
     }
 

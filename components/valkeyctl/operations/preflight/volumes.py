@@ -30,6 +30,7 @@ from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.preflight.deleted_claims import deleted_claim_names, deleted_claims
 from valkeyctl.operations.preflight.storage import resizes_in_place, volume_sets
 
 #: The copies of its data that a volume holds during an AOF rewrite or an RDB save.
@@ -45,6 +46,7 @@ class VolumePlan:
         holds_data: Whether these are the servers' volumes.
         claims: The existing PVCs, also retained ones of former members. `outdated` are those that must not be kept.
         pods: For the PVC name of each existing Pod, whether the Pod mounts it.
+        is_repair: The plan only replaces deleted PVCs. It has no `claims`, so it leaves the marks as they are.
     """
 
     where: str
@@ -54,6 +56,7 @@ class VolumePlan:
     claims: Sequence[Claim]
     outdated: Sequence[Claim]
     pods: Mapping[str, bool]
+    is_repair: bool = False
 
     @property
     def replaced(self) -> list[Claim]:
@@ -67,6 +70,9 @@ class VolumePlan:
 
     def describe(self) -> str:
         """Return the preview line, or "" if no Pod is affected."""
+        if self.is_repair:
+            names = join_names([claim.name for claim in self.outdated])
+            return f"move the data of {names} to new volumes, one Pod at a time"
         owner = "" if self.holds_data else " of the Sentinels"
         if not self.after.size:
             fate = "are retained" if self.before.retain else "are deleted at the end"
@@ -82,10 +88,22 @@ class VolumePlan:
 
 @cache
 def plan_volumes(change: Change) -> Sequence[VolumePlan]:
-    """Return the changes of volumes that need a rollout. Sends no request if the storage is unchanged. Read-only.
+    """Return the changes of volumes that need a rollout. Read-only.
 
     All steps of one call get the same result. Raises ChangeRefusedError if volumes cannot grow as desired.
     """
+    plans = {plan.where: plan for plan in _plan_spec_changes(change)}
+    for where, for_sentinels, _, after in volume_sets(change):
+        deleted = list(deleted_claims(change, for_sentinels=for_sentinels).values())
+        if deleted and after is not None and where not in plans:
+            holds_data = change.new.has_servers and not for_sentinels
+            pods = {claim.name: True for claim in deleted}
+            plans[where] = VolumePlan(where, holds_data, after, after, (), deleted, pods, is_repair=True)
+    return list(plans.values())
+
+
+def _plan_spec_changes(change: Change) -> list[VolumePlan]:
+    """Return the plans for changes of `persistence`. Sends no request if the storage is unchanged."""
     new = change.new
     plans: list[VolumePlan] = []
     for where, for_sentinels, before, after in () if change.is_new else volume_sets(change):
@@ -93,7 +111,7 @@ def plan_volumes(change: Change) -> Sequence[VolumePlan]:
             continue
         if (before.size, before.storage_class) == (after.size, after.storage_class):
             continue
-        claims, pods = _read_group(new, for_sentinels=for_sentinels)
+        claims, pods = _read_group(change, for_sentinels=for_sentinels)
         if not claims and not pods:
             continue
         same_class = before.storage_class == after.storage_class
@@ -113,8 +131,10 @@ def plan_volumes(change: Change) -> Sequence[VolumePlan]:
     return plans
 
 
-def _read_group(new: PreflightInputs, *, for_sentinels: bool) -> tuple[list[Claim], dict[str, bool]]:
+def _read_group(change: Change, *, for_sentinels: bool) -> tuple[list[Claim], dict[str, bool]]:
     """Return `VolumePlan.claims` and `VolumePlan.pods` of the servers or the Sentinels."""
+    new = change.new
+    in_use = deleted_claim_names(change)
     api, name = new.api, sentinel_set_name(new.instance) if for_sentinels else new.instance
     discovery: PodDiscovery[Any] = SentinelDiscovery(api, new.namespace, name)
     if new.has_servers and not for_sentinels:
@@ -124,7 +144,8 @@ def _read_group(new: PreflightInputs, *, for_sentinels: bool) -> tuple[list[Clai
         for claim in read_claims(api, new.namespace).values()
         if re.fullmatch(claim_name(rf"{name}-\d+"), claim.name)
         and claim.annotations.get(OWNER_ANNOTATION, new.owner) in new.owners
-        and not (claim.temporary or claim.terminating)
+        and not claim.temporary
+        and (not claim.terminating or claim.name in in_use)
     ]
     return claims, {claim_name(pod["metadata"]["name"]): has_claim(pod) for pod in discovery.pods()}
 
@@ -137,7 +158,8 @@ def _default_class(new: PreflightInputs, storage: Storage) -> str | None:
 
 def refuse_unsafe_plans(change: Change) -> None:
     """Raise ChangeRefusedError if the volumes cannot be changed safely. Read-only."""
-    new, plans = change.as_pause, plan_volumes(change)
+    new = change.as_pause
+    plans = [plan for plan in plan_volumes(change) if not plan.is_repair]
     is_unfinished = new.has_servers and new.paused and not all(map(has_claim, change.running))
     if is_unfinished or (plans and (change.old.paused or new.paused or _is_paused(new))):
         raise ChangeRefusedError(
@@ -161,7 +183,8 @@ def _is_paused(new: PreflightInputs) -> bool:
 
 def refuse_stale_claims(change: Change) -> None:
     """Raise ChangeRefusedError if a member would start on a PVC of an earlier `persistence` setting. Read-only."""
-    new, plans = change.new, plan_volumes(change)
+    new = change.new
+    plans = [plan for plan in plan_volumes(change) if not plan.is_repair]
     is_halfway = any(not plan.before.size and any(plan.pods.values()) for plan in plans)
     if is_halfway or (change.is_new and any(map(has_claim, change.running))):
         return  # An unfinished removal is being reverted, and the rollout replaces the PVCs that it has left.

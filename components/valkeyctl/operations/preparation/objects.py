@@ -5,6 +5,7 @@ from __future__ import annotations
 from valkeyctl.kube.labels import OUTDATED_ANNOTATION
 from valkeyctl.kube.leases.reconcile import ensure_lease
 from valkeyctl.kube.ownership import (
+    ObjectRef,
     delete_owned,
     release_fields,
     replace_added_metadata,
@@ -15,6 +16,8 @@ from valkeyctl.kube.records.desired_state import ensure_desired_state
 from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.kube.records.status import ORIGINAL_STATUS, ensure_status, read_status
 from valkeyctl.operations.change import Change
+from valkeyctl.operations.pods.deleted_claims import retain_volumes
+from valkeyctl.operations.preflight.deleted_claims import deleted_claim_names, deleted_claims
 from valkeyctl.operations.preflight.immutable import workloads_of_other_kind
 from valkeyctl.operations.preflight.lost import existing_workloads, has_no_data
 from valkeyctl.operations.preflight.storage import describe_resizes, pending_resizes, size_spec
@@ -25,10 +28,19 @@ from valkeyctl.operations.teardown import read_retained_state
 def wait_for_terminating(change: Change) -> None:
     """Wait until the terminating objects are gone, such as after a recent scale-in or destroy.
 
-    Also waits for workloads of another `workloadType`, whose Pods have the same host names as the new ones.
+    Also waits for workloads of another `workloadType`, whose Pods have the same host names as the new ones. A PVC
+    that a Pod still uses is left to the rollout.
     """
     new = change.new
-    wait_for_deletion(new.api, new.namespace, {**change.found, **workloads_of_other_kind(new)}, change.engine)
+    in_use = {ObjectRef("v1", "PersistentVolumeClaim", name) for name in deleted_claim_names(change)}
+    found = {key: item for key, item in change.found.items() if key not in in_use}
+    wait_for_deletion(new.api, new.namespace, {**found, **workloads_of_other_kind(new)}, change.engine)
+
+
+def retain_deleted_volumes(change: Change) -> None:
+    """Apply `reclaimPolicy: Retain` to the volumes of deleted PVCs, in case the update fails later. Idempotent."""
+    if change.new.storage.retain:
+        retain_volumes(change.new.retrying_api, deleted_claims(change, for_sentinels=False).values(), change.engine)
 
 
 def update_added_metadata(change: Change) -> None:

@@ -38,6 +38,7 @@ def prepare_update(change: Change) -> None:
 
     Switchovers and a pause cannot wait: Pulumi updates the workloads next, and they stop Pods regardless of role.
     """
+    objects.retain_deleted_volumes(change)
     objects.wait_for_terminating(change)
     objects.update_added_metadata(change)
     objects.delete_replaced_budgets(change)

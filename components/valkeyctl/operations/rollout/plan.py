@@ -91,13 +91,14 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
 
     An old template can no longer be fixed, so only a replacement helps these Pods. They hold no data outside their
     volumes, so all of them can be replaced together. This is how a corrected configuration reaches them. They keep
-    a bound volume, which may have the only copy.
+    a bound volume, which may have the only copy. A Pod whose PVC is terminating would lose it, so it is left out.
     """
     return tuple(
         member
         for member, pod in pods.items()
         if is_replaceable(pod, pods)
         and not pod.server_running
+        and not (pod.volume_terminating and pod.scheduled)
         and (pod.outdated or pod.volume_change is VolumeChange.REPLACE_UNBOUND)
     )
 
@@ -229,12 +230,13 @@ def _replace_only_member(instance: ObservedInstance, server: ObservedServer, pod
     member = server.member
     if instance.spec.persistent and pod.volume_change is None:
         return Await(f"{member} is still writing its AOF") if server.rewriting_aof else Replace((member,))
-    if instance.accepts_data_loss:
+    if instance.accepts_data_loss and not pod.volume_terminating:
         return Replace((member,), loses_data=True)
+    alternative = "" if pod.volume_terminating else ", or set `allowDataLoss: true` for this update"
     return Refuse(
         f"cannot replace the Pod of {member} without losing data",
         f"{member} has the only copy of its data: there is no replica, and no volume that it keeps",
-        "Set `replicas: 1` and run `pulumi up` first, or set `allowDataLoss: true` for this update.",
+        f"Set `replicas: 1` and run `pulumi up` first{alternative}.",
     )
 
 

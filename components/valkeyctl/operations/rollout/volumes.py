@@ -2,11 +2,12 @@
 
 A Pod whose volume differs from the spec is outdated, and the planners replace it like any other. Around its eviction,
 the StatefulSet gets the new claim template, and an outdated PVC is deleted. The member then synchronizes from scratch.
+A PVC that someone else has deleted is outdated too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
@@ -17,6 +18,7 @@ from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import with_added
+from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import OUTDATED_ANNOTATION
 from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import PodState, VolumeChange, read_pod_states
@@ -41,7 +43,7 @@ class VolumeReplacer:
 
     Attributes:
         storage: The desired volumes. None, as in the state of release 0.1, leaves them as they are.
-        temporary: The temporary replicas, whose volumes do not matter.
+        temporary: The temporary replicas, whose volumes matter only if they are deleted.
     """
 
     discovery: PodDiscovery[Any]
@@ -56,15 +58,20 @@ class VolumeReplacer:
         pods = read_pod_states(self.discovery, members)
         if self.storage is None:
             return pods
-        # Only `Preflight` marks PVCs, so none appears during a rollout.
-        if self.storage.size and self._outdated != {}:
+        # Only `Preflight` marks PVCs, so only a deleted one can appear during a rollout.
+        may_have_outdated = self._outdated != {} or any(pod.volume_terminating for pod in pods)
+        if self.storage.size and may_have_outdated:
             claims = read_claims(self.discovery.api, self.discovery.namespace)
             own = (claims.get(claim_name(pod.pod)) for pod in pods)
-            self._outdated = {claim.name: claim for claim in own if claim and claim.is_replaced_by(self.storage)}
+            self._outdated = {
+                claim.name: claim
+                for claim in own
+                if claim and (claim.terminating or claim.is_replaced_by(self.storage))
+            }
         return [replace(pod, volume_change=self._change_of(pod, self.storage)) for pod in pods]
 
     def _change_of(self, pod: PodState, storage: Storage) -> VolumeChange | None:
-        if not pod.exists or pod.member in self.temporary:
+        if not pod.exists or (pod.member in self.temporary and not pod.volume_terminating):
             return None
         if pod.has_claim != bool(storage.size):
             return VolumeChange.REMOVE if pod.has_claim else VolumeChange.ADD
@@ -98,7 +105,7 @@ class VolumeReplacer:
                 del self._deleted[name]
             elif new is None and self.storage is not None:
                 with suppress(ApiForbiddenError):  # A quota counts the old PVC for a moment longer.
-                    create_claim(api, namespace, metadata, self.storage)
+                    create_claim(api, namespace, metadata, _sized_for(self.storage, [old]))
 
     def before_removal(self, pod: PodState, pods: Sequence[PodState]) -> None:
         """Prepare the StatefulSet and the PersistentVolume for the removal of `pod`, one of `pods`. Idempotent."""
@@ -108,7 +115,11 @@ class VolumeReplacer:
         if claim.pending:
             self._delete(claim)  # An unscheduled Pod is recreated at once, and would use this PVC again.
         elif self.storage.retain:
-            retain_volume(self.discovery.api, claim)
+            try:
+                retain_volume(self.discovery.api, claim)
+            except ApiForbiddenError:
+                if not claim.terminating:  # Otherwise the volume goes anyway, and `Preflight` has warned.
+                    raise
 
     def after_removal(self, pod: PodState, *, may_hold_data: bool) -> None:
         """Delete the outdated PVC of a Pod that is terminating or gone. Kubernetes keeps it until the Pod has stopped.
@@ -121,7 +132,10 @@ class VolumeReplacer:
             self._delete(claim)
 
     def _delete(self, claim: Claim) -> None:
-        if claim.terminating or not self.discovery.api.delete(claim.path, uid=claim.uid):
+        if claim.terminating:
+            self._deleted[claim.name] = claim
+            return
+        if not self.discovery.api.delete(claim.path, uid=claim.uid):
             return
         self._deleted[claim.name] = claim
         is_retained = claim.volume and self.storage is not None and self.storage.retain
@@ -142,11 +156,19 @@ class VolumeReplacer:
             current = members[0].workload_storage
             if self.storage is None or current is None:
                 continue
-            wanted = wanted_template(members, self.storage, removed) or current
+            claims = (self._outdated_claim(pod) or self._deleted.get(claim_name(pod.pod)) for pod in members)
+            storage = _sized_for(self.storage, filter(None, claims))
+            wanted = wanted_template(members, storage, removed) or current
             # After an expansion in place, the old size is harmless unless a PVC is about to be created.
             compares_size = any(pod.volume_change for pod in members)
             if not is_same_template(current, wanted, size=compares_size):
                 yield name, wanted
+
+
+def _sized_for(storage: Storage, replaced: Iterable[Claim]) -> Storage:
+    """Return the storage for the successors of these PVCs. One that was only deleted passes on its expanded size."""
+    sizes = [claim.size for claim in replaced if not claim.outdated]
+    return replace(storage, size=max(storage.size, *sizes, key=quantity)) if sizes else storage
 
 
 def wanted_template(pods: Sequence[PodState], storage: Storage, removed: PodState | None) -> Storage | None:
