@@ -1,5 +1,7 @@
 """Tests of how an agent proves and reports a loss of data."""
 
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -17,6 +19,12 @@ from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.status import InstanceStatus, ensure_status, read_status
+
+
+@pytest.fixture
+def fake() -> Iterator[FakeApi]:
+    with closing(FakeApi()) as server:
+        yield server
 
 
 @pytest.fixture
