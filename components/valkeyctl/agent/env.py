@@ -202,6 +202,10 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
             raise ValueError(f"the environment variable {name} is missing")
         return value
 
+    def optional_path(name: str) -> Path | None:
+        value = variables.get(name)
+        return Path(value) if value else None
+
     pod = required("POD_NAME")
     instance = required("INSTANCE")
     # The name of a Deployment's Pod is its member's name, followed by the template's hash and a random suffix.
@@ -210,6 +214,8 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         raise ValueError(f"POD_NAME {pod!r} is not a Pod of the instance {instance!r}")
     architecture = variables.get("VALKEY_ARCHITECTURE", CLUSTER)
     sentinels = (text.rpartition(":") for text in variables.get("VALKEY_SENTINELS", "").split(",") if text)
+    lease_s = variables.get("VALKEY_AUTOMATIC_FAILOVER")
+    memory_limit = variables.get(MEMORY_LIMIT_VARIABLE, "")
     return Environment(
         pod=pod,
         namespace=required("POD_NAMESPACE"),
@@ -232,15 +238,15 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         data=Path(variables.get("VALKEY_DATA", "/data")),
         desired_state_file=Path(variables.get("VALKEY_DECLARED", "/etc/valkey-declared/declared.json")),
         run=Path(variables.get("VALKEY_RUN", "/run/valkey")),
-        tls=Path(variables["VALKEY_TLS"]) if variables.get("VALKEY_TLS") else None,
+        tls=optional_path("VALKEY_TLS"),
         architecture=architecture,
-        automatic_failover_s=float(lease_s) if (lease_s := variables.get("VALKEY_AUTOMATIC_FAILOVER")) else None,
+        automatic_failover_s=float(lease_s) if lease_s else None,
         sentinels=tuple(Address(host, int(port)) for host, _, port in sentinels),
         sentinel_name=required("VALKEY_SENTINEL_NAME") if architecture == FAILOVER else "",
         sentinel_secret=Path(variables.get("VALKEY_SENTINEL_SECRET", "/etc/valkey-sentinel")),
-        exporter_password_file=Path(file) if (file := variables.get(EXPORTER_PASSWORD_VARIABLE)) else None,
-        hosts_file=Path(file) if (file := variables.get(HOSTS_VARIABLE)) else None,
+        exporter_password_file=optional_path(EXPORTER_PASSWORD_VARIABLE),
+        hosts_file=optional_path(HOSTS_VARIABLE),
         has_volume=bool(variables.get(VOLUME_VARIABLE)),
         aof_checks_acl=bool(variables.get(AOF_ACL_VARIABLE)),
-        spec_memory_limit=int(limit) if (limit := variables.get(MEMORY_LIMIT_VARIABLE, "")).isdigit() else None,
+        spec_memory_limit=int(memory_limit) if memory_limit.isdigit() else None,
     )

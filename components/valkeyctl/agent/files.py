@@ -58,7 +58,11 @@ def _fingerprint(path: Path) -> tuple[int, ...]:
     return (stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns)
 
 
-BASE, LIVE, DEFAULTS, NEWER, MEMORY = "valkey.conf", "live.conf", "defaults.json", "newer.json", "memory-limit"
+BASE = "valkey.conf"
+LIVE = "live.conf"
+DEFAULTS = "defaults.json"
+NEWER = "newer.json"
+MEMORY = "memory-limit"
 """The keys of the ConfigMap.
 
 Attributes:

@@ -95,8 +95,10 @@ def exchange_line(request_pipe: Path, reply_pipe: Path, line: str) -> bytes:
     """Send a line to a script, and return its reply. Raises OSError if it is not running or does not reply in time."""
     with ExitStack() as pipes:
         # This fails unless the script is running, so no request is left for the next container.
-        pipes.callback(os.close, request := _open_pipe(request_pipe, os.O_WRONLY))
-        pipes.callback(os.close, reply := _open_pipe(reply_pipe, os.O_RDONLY))
+        request = _open_pipe(request_pipe, os.O_WRONLY)
+        pipes.callback(os.close, request)
+        reply = _open_pipe(reply_pipe, os.O_RDONLY)
+        pipes.callback(os.close, reply)
         with suppress(BlockingIOError):
             os.read(reply, 1 << 16)  # Discard the replies that came too late.
         os.write(request, f"{line}\n".encode())

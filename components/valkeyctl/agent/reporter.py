@@ -55,7 +55,8 @@ class StatusReporter(ABC):
         if state.phase is not self._phase:
             if self._phase is ServerPhase.DOWN:
                 self._on_server_start()
-            self._phase, self._phase_changes = state.phase, self._phase_changes + 1
+            self._phase = state.phase
+            self._phase_changes = self._phase_changes + 1
         if state.serving:
             self._replica_offsets.record_poll(state)
             self._last_serving = state
@@ -223,7 +224,8 @@ class ReplicationStatusReporter(StatusReporter):
         super().__init__(local)
         self._desired = desired
         self._upstream: Address | None = None
-        self._was_primary = self._is_designated = False
+        self._was_primary = False
+        self._is_designated = False
 
     def _read_disk(self) -> MemberStatus:
         return MemberStatus(self.endpoint.member, data=self._local.files.data())
@@ -266,8 +268,9 @@ class ReplicationStatusReporter(StatusReporter):
             self._was_primary = True
             return
         if state.upstream != self._upstream:
+            self._upstream = state.upstream
             # A demoted primary lacks the writes that its successor has accepted.
-            self._upstream, self._synced = state.upstream, False if self._was_primary else None
+            self._synced = False if self._was_primary else None
         if state.linked:
             self._was_primary = False
 

@@ -96,7 +96,8 @@ def end_replay(environment: Environment, link: ServerConnection) -> None:
         if info_fields(link.execute(("INFO", "persistence"))[0]).get("loading") != "0":
             return
         replace_file(environment.run / ACL_FILE, render_users(desired_users(environment).values()).encode())
-        if isinstance(reply := link.execute(("ACL", "LOAD"))[0], RawErrorReply):
+        reply = link.execute(("ACL", "LOAD"))[0]
+        if isinstance(reply, RawErrorReply):
             raise PermissionError(f"ACL LOAD failed: {reply.text}")
         (environment.run / _REPLAY_FILE).unlink(missing_ok=True)
 
@@ -132,11 +133,9 @@ def with_previous_passwords(current: Password, known: tuple[Password, ...]) -> t
     The oldest is always kept, because Sentinels that have not restarted still use it.
     """
     passwords = (current, *(password for password in known if password != current))
-    return (
-        passwords
-        if len(passwords) <= MAX_SENTINEL_PASSWORDS
-        else (*passwords[: MAX_SENTINEL_PASSWORDS - 1], passwords[-1])
-    )
+    if len(passwords) <= MAX_SENTINEL_PASSWORDS:
+        return passwords
+    return (*passwords[: MAX_SENTINEL_PASSWORDS - 1], passwords[-1])
 
 
 def record_sentinel_hashes(environment: Environment, hashes: tuple[str, ...]) -> None:

@@ -53,7 +53,10 @@ class MemberAcls:
     def sentinels(self) -> Sequence[Acl]:
         """Return the ACL of each Sentinel."""
         config = self.desired.sentinel_config
-        return list(filter(None, map(self._sentinel, config.addresses if config else ())))
+        if config is None:
+            return []
+        acls = (self._sentinel(address) for address in config.addresses)
+        return [acl for acl in acls if acl]
 
     def _sentinel(self, at: Address) -> Acl:
         with suppress(OSError, MalformedReplyError):

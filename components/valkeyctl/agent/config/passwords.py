@@ -53,7 +53,8 @@ class RotationTimeouts:
 def list_hashes(env: Environment, address: str) -> frozenset[tuple[str, str]]:
     """Return the users and password hashes of the server at `address`, or none if it is unreachable."""
     try:
-        passwords, tls = AppliedConfig(env.run).passwords(OPERATOR).accepted, tls_handshake(env)
+        passwords = AppliedConfig(env.run).passwords(OPERATOR).accepted
+        tls = tls_handshake(env)
         with connect_authenticated(address, env.client_port, passwords, CONFIRM_TIMEOUT_S, tls=tls) as link:
             return listed_hashes(link.execute(("ACL", "LIST"))[0])
     except (OSError, MalformedReplyError):
@@ -90,7 +91,9 @@ class Rotation:
         if not self._apply(Passwords(password, previous, applied.outgoing, staged)):
             return
         if password != applied.current or previous != applied.previous:
-            self._began_at, self._agreed_at, self._checked_at = time.monotonic(), None, float("-inf")
+            self._began_at = time.monotonic()
+            self._agreed_at = None
+            self._checked_at = float("-inf")
         if password != applied.current:
             self._report("password rotation started: the server accepts the new and the previous password")
 
@@ -117,7 +120,8 @@ class Rotation:
     def _pending_members(self, password: bytes, now: float) -> Collection[str]:
         """Return the members that do not accept the password yet. Stops checking once all have accepted it."""
         if self._agreed_at is None and now - self._checked_at >= CHECK_INTERVAL_S:
-            self._checked_at, self._pending = now, self._servers.members_without(self._user, password)
+            self._pending = self._servers.members_without(self._user, password)
+            self._checked_at = now
             if not self._pending:
                 self._agreed_at = now
         return self._pending

@@ -180,8 +180,12 @@ class ConfigSync:
         self._connection_secrets = ConnectionSecretSync(local)
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
-        self._tried_at = self._checked_at = float("-inf")
-        self._drifted = self._needs_full_sync = self._paused = self._users_due = False
+        self._tried_at = float("-inf")
+        self._checked_at = float("-inf")
+        self._drifted = False
+        self._needs_full_sync = False
+        self._paused = False
+        self._users_due = False
         self._awaited_replicas = 0  # See `DesiredConfig.awaited_replicas`.
         self._process: tuple[str, int | None] | None = None  # The server's `run_id` and memory limit.
         self._zone: tuple[object, dict[str, str]] | None = None  # The `_process`, and the zone that it was given.
@@ -227,7 +231,8 @@ class ConfigSync:
         received = self._config_maps.objects
         data: dict[str, str] = (received.get(config_name(instance)) or {}).get("data") or {}
         if LIVE in data:
-            self._config_map, self._users.desired = data, data.get(USERS, self._users.desired)
+            self._config_map = data
+            self._users.desired = data.get(USERS, self._users.desired)
         desired_state = received.get(desired_state_name(instance))
         if (locked := parse_lockout(desired_state)) is not None:
             self._users.locked = locked
@@ -310,7 +315,9 @@ class ConfigSync:
         self._note_writable(changed)
         self._applied.write_live(desired.text)
         render.write(self._environment)
-        self._tried, self._awaited_replicas, self._refusal = data, desired.awaited_replicas, ""
+        self._tried = data
+        self._awaited_replicas = desired.awaited_replicas
+        self._refusal = ""
         if changed:
             self._log.info(SOURCE, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
         else:
@@ -349,7 +356,8 @@ class ConfigSync:
 
     def _note_writable(self, changed: Collection[str]) -> None:
         """Schedule a full sync if `replica-read-only` was changed. Cluster replicas redirect writes regardless."""
-        self._needs_full_sync |= READ_ONLY in changed and self._environment.architecture != CLUSTER
+        if READ_ONLY in changed and self._environment.architecture != CLUSTER:
+            self._needs_full_sync = True
 
     def _resync_if_needed(self, link: ServerConnection) -> None:
         """Discard the writes that the replica may have accepted while it was writable."""

@@ -198,6 +198,12 @@ def _is_enabled(rules: str) -> bool:
 
 def _describe(users: Iterable[str], before: Mapping[str, str], after: Mapping[str, str]) -> str:
     """Return what `ACL LOAD` did to each of these users, by name only."""
-    names = sorted(users)
-    verbs = ("removed" if name not in after else "updated" if name in before else "created" for name in names)
-    return one_line(", ".join(f"{verb} user {name}" for verb, name in zip(verbs, names, strict=True)))
+    changes: list[str] = []
+    for name in sorted(users):
+        if name not in after:
+            changes.append(f"removed user {name}")
+        elif name in before:
+            changes.append(f"updated user {name}")
+        else:
+            changes.append(f"created user {name}")
+    return one_line(", ".join(changes))

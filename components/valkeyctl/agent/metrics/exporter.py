@@ -26,7 +26,9 @@ RELOAD_TIMEOUT_S = 2.0
 
 def server_uri(port: int, *, tls: bool, user: str = "") -> str:
     """Return the URI of the server in the exporter's Pod. With `user`, it is the key in the password file."""
-    return f"{'rediss' if tls else 'redis'}://{f'{user}@' if user else ''}127.0.0.1:{port}"
+    scheme = "rediss" if tls else "redis"
+    userinfo = f"{user}@" if user else ""
+    return f"{scheme}://{userinfo}127.0.0.1:{port}"
 
 
 class ExporterPasswordSync:

@@ -23,7 +23,9 @@ def write_hosts(environment: Environment, addresses: Mapping[str, str] | None) -
     content = "".join(lines).encode() + Path("/etc/hosts").read_bytes()
     # The server container mounts this inode, and must never find it empty. Padding replaces truncation.
     with environment.hosts_file.open("r+b") as file:
-        if (padded := content.ljust(len(previous := file.read()), b"\n")) != previous:
+        previous = file.read()
+        padded = content.ljust(len(previous), b"\n")
+        if padded != previous:
             file.seek(0)
             file.write(padded)
 

@@ -60,7 +60,9 @@ class HostSync:
         self._domains = {domain.partition(".")[0]: domain for domain in domains}
         self._selector = LabelSelector(f"{SERVICE_LABEL} in ({','.join(self._domains)})")
         self._changed = threading.Event()
-        self._read_at = self._attempted_at = self._added_at = -math.inf
+        self._read_at = -math.inf
+        self._attempted_at = -math.inf
+        self._added_at = -math.inf
         self._uninformed: list[str] = []
         """The Sentinels that lack an address which was added at `_added_at`."""
 
@@ -79,14 +81,16 @@ class HostSync:
     def _withdraw_former_address(self) -> bool:
         """Remove this Pod's former address from `-rw` and `-ro` before its server is up. Return whether that worked."""
         with suppress(KubeError):
-            api, env = self._local.api().with_timeout(API_TIMEOUT_S), self._env
+            api = self._local.api().with_timeout(API_TIMEOUT_S)
+            env = self._env
             with suppress(ApiNotFoundError):  # A new instance has no slices yet.
                 withdraw_former_address(api, env.namespace, env.instance, env.endpoint)
             return True
         return False
 
     def _refresh(self) -> None:
-        self._attempted_at = now = time.monotonic()
+        now = time.monotonic()
+        self._attempted_at = now
         try:
             api = self._local.api().with_timeout(API_TIMEOUT_S)
             slices = api.items(slice_path(self._env.namespace), {"labelSelector": self._selector})
@@ -119,7 +123,8 @@ class HostSync:
         patterns = (f"~{host}={address}={expires}" for host, address in addresses.items())
         store = ("ACL", "SETUSER", f"_addresses.{env.sentinel_name}", "reset", *patterns)
         try:
-            passwords, tls = [(env.sentinel_secret / OPERATOR).read_bytes()], tls_handshake(env, sentinel)
+            passwords = [(env.sentinel_secret / OPERATOR).read_bytes()]
+            tls = tls_handshake(env, sentinel)
             at = self._dns.resolve(sentinel), env.sentinels[0].port
             with connect_authenticated(*at, passwords, SENTINEL_TIMEOUT_S, tls=tls) as link:
                 link.execute(store, ("SENTINEL", "FLUSHCONFIG"))

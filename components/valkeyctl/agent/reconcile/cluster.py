@@ -73,7 +73,8 @@ class ClusterHealer:
 
     def on_failure(self, error: ValkeyctlError) -> None:
         """Keep the state that the error carries, if any."""
-        if isinstance(view := getattr(error, "view", None), View):
+        view = getattr(error, "view", None)
+        if isinstance(view, View):
             self._view = view
 
     def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:

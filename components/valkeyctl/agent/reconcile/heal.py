@@ -122,7 +122,8 @@ class ReconcileReporter(Operation):
         if (bootstrap := self.status.incomplete_bootstrap) and observed.phase == Phase.READY:
             observed = replace(observed, phase=str(Phase.INITIALIZING))
             not_ready_reason = bootstrap.condition.message
-        failure = self.status.failure if in_progress else failure
+        if in_progress:
+            failure = self.status.failure
         failed_process = self.status.failed_process if in_progress else self._observer
         status = replace(
             observed,
@@ -142,7 +143,12 @@ class ReconcileReporter(Operation):
             self.context.local.log.warning(SOURCE, f"cannot write the instance's status: {error.problem}")
         if changed or self.completed:
             not_ready = status.phase != Phase.READY
-            text = failure or (not_ready_reason if not_ready else self._summary())
+            if failure:
+                text = failure
+            elif not_ready:
+                text = not_ready_reason
+            else:
+                text = self._summary()
             self._events().phase(status.phase, f"{self._observer}: {text}", warning=not_ready)
         self.status = status
 

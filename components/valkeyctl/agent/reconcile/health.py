@@ -64,9 +64,12 @@ def check_cluster(environment: Environment, state: ServerState, desired: Collect
     primaries = {environment.member} if node.slots else set[Member]()
     for peer in node.peers.values():
         member = environment.member_of(peer.host)
-        if member is not None and peer.linked and not (peer.failed or peer.suspect or peer.handshake):
+        if member is None:
+            continue
+        is_doubtful = peer.failed or peer.suspect or peer.handshake
+        if peer.linked and not is_doubtful:
             alive.add(member)
-        if member is not None and peer.slots:
+        if peer.slots:
             primaries.add(member)
     problems = tuple(cluster_problems(node, environment.member_of, desired))
     return HealthResult(problems, frozenset(alive), node.role, frozenset(primaries))
@@ -115,7 +118,8 @@ def _membership_problems(known: Collection[Member], desired: Collection[Member])
 
 
 def _role_problems(me: NodeView, member_by_id: dict[str, Member | None]) -> Iterator[str]:
-    if me.role is Role.REPLICA and (me.link is None or not me.link.up or me.link.syncing):
+    is_linked = me.link is not None and me.link.up and not me.link.syncing
+    if me.role is Role.REPLICA and not is_linked:
         yield "the replication link is down"
     nodes = [(me.node_id, me.role, me.primary_id, me.slots)]
     nodes += [(p.node_id, p.role, p.primary_id, p.slots) for p in me.peers.values() if not p.handshake]
@@ -163,7 +167,8 @@ def check_replication(
         return HealthResult()
     me = environment.member
     role = Role.PRIMARY if state.is_primary else Role.REPLICA
-    primary = None if has_source else primary
+    if has_source:
+        primary = None
     if role is Role.PRIMARY or (has_source and is_relay(state.upstream)):
         listed = {member: one.online for one in listed_replicas(state.fields) if (member := member_at(one.at.host))}
         alive = {me, *(member for member, online in listed.items() if online)}
@@ -252,7 +257,9 @@ class HealthDebouncer:
     def record_attempt(self, now: float, *, settled: bool) -> None:
         """Record an attempt and back off. `settled` is whether the attempt left nothing to fix or report."""
         self._report_pending = not settled
-        self._attempted_at, self._due_at, self.first_attempt = now, now + max(self._backoff_s, self._stagger_s), False
+        self._attempted_at = now
+        self._due_at = now + max(self._backoff_s, self._stagger_s)
+        self.first_attempt = False
         self._backoff_s = min(MAX_BACKOFF_S, 2 * self._backoff_s)
 
     def postpone(self, now: float, seconds: float) -> None:

@@ -182,7 +182,8 @@ class ReconcileLock:
         try:
             return self._lease.try_acquire(after_others=after_others)
         except ApiNotFoundError:
-            env, api = self._local.environment, self._api.with_metadata(state.added_metadata)
+            env = self._local.environment
+            api = self._api.with_metadata(state.added_metadata)
             ensure_lease(api, env.namespace, env.instance, state.owner, architecture=env.architecture)
             return self._lease.try_acquire(after_others=after_others)
 

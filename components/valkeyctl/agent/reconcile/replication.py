@@ -164,7 +164,8 @@ class ReplicationHealer:
 
     def on_failure(self, error: ValkeyctlError) -> None:
         """If the reconcile of the servers failed, keep their last state and still try to reconcile the Sentinels."""
-        if not isinstance(view := getattr(error, "view", None), ReplicationView):
+        view = getattr(error, "view", None)
+        if not isinstance(view, ReplicationView):
             return
         self._view = view
         if self._sentinel_report is not None and not self._sentinel_report.ready:

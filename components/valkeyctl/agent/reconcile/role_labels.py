@@ -52,7 +52,8 @@ class ClusterRoleLabel:
         """Return the role to write now, or None if the label is current or the write is not due yet."""
         if health.role is None:
             return None
-        self._first_seen_at = now if self._first_seen_at is None else self._first_seen_at
+        if self._first_seen_at is None:
+            self._first_seen_at = now
         if health.problems:
             self._healthy_since = None
         elif self._healthy_since is None:

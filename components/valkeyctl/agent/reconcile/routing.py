@@ -75,9 +75,10 @@ class KeyPresenceReporter:
 
         Does nothing without persistence. Raises KubeError, and then retries after `KEYS_REPORT_RETRY_S`.
         """
-        run_id, has_keys = observed = live.run_id, live.has_keys
+        observed = (live.run_id, live.has_keys)
         if observed != self._last_observed:
-            self._changed = has_keys or (self._last_observed is not None and self._last_observed[0] == run_id)
+            is_same_process = self._last_observed is not None and self._last_observed[0] == live.run_id
+            self._changed = live.has_keys or is_same_process
             self._last_observed = observed
         if not self._changed or now < self._due_at:
             return
@@ -86,7 +87,7 @@ class KeyPresenceReporter:
         if desired is None or not desired.persistent:
             return
         env = self._local.environment
-        write_empty(self._local.api(), env.namespace, env.instance, empty=not has_keys)
+        write_empty(self._local.api(), env.namespace, env.instance, empty=not live.has_keys)
         self._changed = False
 
 
@@ -109,14 +110,18 @@ class ClientDisconnector:
     def __init__(self, local: LocalMember) -> None:
         self._local = local
         self._was_primary = False
-        self._demoted_at = self._deselected_at = self.due_at = math.inf
+        self._demoted_at = math.inf
+        self._deselected_at = math.inf
+        self.due_at = math.inf
 
     def update(self, now: float, *, is_primary: bool) -> None:
         """Process one poll, and disconnect the clients if a round is due. Raises KubeError."""
         if is_primary:
-            self._was_primary, self.due_at = True, math.inf
+            self._was_primary = True
+            self.due_at = math.inf
         elif self._was_primary:
-            self._was_primary, self._deselected_at = False, math.inf
+            self._was_primary = False
+            self._deselected_at = math.inf
             self._demoted_at = self.due_at = now
         if now < self.due_at:
             return
@@ -124,7 +129,8 @@ class ClientDisconnector:
         if self._is_selected():
             return
         if now < self._deselected_at:
-            self._deselected_at, self.due_at = now, now + ROUNDS_S[0]
+            self._deselected_at = now
+            self.due_at = now + ROUNDS_S[0]
             return
         try:
             with closing(ServerLink(self._local.connect)) as server:
@@ -207,10 +213,12 @@ class ClientRouter(Routing):
             self._local.monitor.request_poll()
         self._disconnector.update(now, is_primary=live.is_primary)
         if live.is_fenced:
-            self._routed_replicas, self._due_at = None, float("-inf")
+            self._routed_replicas = None
+            self._due_at = float("-inf")
             return
         if not live.is_primary:
-            self._routed_replicas, self._due_at = None, float("-inf")
+            self._routed_replicas = None
+            self._due_at = float("-inf")
             self._route_to_copy(live, now)
             self._last_observed = None
             self._labels.update(Role.REPLICA, now)
@@ -218,7 +226,8 @@ class ClientRouter(Routing):
         self._copy_routed = None
         if not self._manual and self._mode.primary != self._local.environment.member:
             if self._routed_replicas is not None:
-                self._routed_replicas, self._due_at = None, float("-inf")
+                self._routed_replicas = None
+                self._due_at = float("-inf")
             if self._last_observed is None and now >= self._due_at:
                 self._read_slices()  # Read first, so that a later decision needs no second query.
             return
@@ -233,8 +242,15 @@ class ClientRouter(Routing):
         env = self._local.environment
         slices, since = self._read_slices()
         is_selected = slices.points_to(env.pod)
-        if not (slices.last_primary == env.pod if self._manual else is_selected or self._is_confirmed(since)):
-            self._routed_replicas, self._due_at = None, now + (RETRY_S if self._manual else 0.0)
+        if self._manual:
+            may_route = slices.last_primary == env.pod
+            retry_s = RETRY_S
+        else:
+            may_route = is_selected or self._is_confirmed(since)
+            retry_s = 0.0
+        if not may_route:
+            self._routed_replicas = None
+            self._due_at = now + retry_s
             return
         self._write(slices, DesiredEndpoints(rw=(env.endpoint,)))  # Writers need not wait for the replicas' addresses.
         self._write_readers(slices, replicas)

@@ -50,7 +50,9 @@ def cluster_copy(me: MemberStatus, peers: Mapping[Member, MemberStatus]) -> Memb
         if peer.server is not ProcessState.UP or member.shard != me.member.shard:
             continue
         serves = peer.is_primary and peer.may_hold_keys and me.slots.issubset(peer.slots)
-        if serves or (is_replica_of(peer, me.node_id) and peer.synced and peer.data.kind is DataKind.IN_MEMORY):
+        if serves:
+            return member
+        if is_replica_of(peer, me.node_id) and peer.synced and peer.data.kind is DataKind.IN_MEMORY:
             return member
     return None
 

@@ -151,4 +151,6 @@ def _had_keys(status: InstanceStatus, shard: int, before: float) -> bool:
 
 def _is_primary(state: ServerState) -> bool:
     """Return whether the server is a primary, and in a cluster also owns slots."""
-    return state.serving and not state.is_replica and (state.own_line.has_slots or not state.nodes)
+    if not state.serving or state.is_replica:
+        return False
+    return state.own_line.has_slots or not state.nodes

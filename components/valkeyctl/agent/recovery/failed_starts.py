@@ -58,14 +58,17 @@ class FailedStarts:
             folder = f"set-aside-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
             replace_file(run / SET_ASIDE, f"{folder}\n".encode())
             self._log.warning("gate", f"moving the data files to {folder} on the volume: {set_aside}")
-            self._has_set_aside |= self._failed >= SET_ASIDE_AFTER
+            if self._failed >= SET_ASIDE_AFTER:
+                self._has_set_aside = True
         else:
             (run / SET_ASIDE).unlink(missing_ok=True)
-        self._in_progress, self._previous_socket = True, self._socket()
+        self._previous_socket = self._socket()
+        self._in_progress = True
 
     def record_request(self) -> None:
         """Record a new start request, and count the previous start if its server began to load but never served."""
-        self._failed += self._in_progress and self._socket() != self._previous_socket
+        if self._in_progress and self._socket() != self._previous_socket:
+            self._failed += 1
         self._in_progress = False
 
     def reset(self) -> None:

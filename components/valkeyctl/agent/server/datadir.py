@@ -195,7 +195,8 @@ def loads_aof(folder: Path, settings: Mapping[str, str]) -> bool:
     # The RDB file covers the AOF only if the save began after the AOF's last write. A file received from a primary
     # carries that machine's time, so the local modification time must be later too.
     # If the header is unreadable, as in a compressed file, a leftover AOF must not outrank the configured RDB file.
-    started_at = header.started_at or (0 if appendonly else written_at)
+    assumed_start = 0 if appendonly else written_at
+    started_at = header.started_at or assumed_start
     newer = min(started_at, written_at) > aof_written_at
     return not newer and (appendonly or saves_rdb)
 

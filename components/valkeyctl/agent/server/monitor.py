@@ -212,7 +212,8 @@ class ServerPoller:
     def _publish(self, state: ServerState) -> None:
         description = _description(state)
         if description != self._last_logged:
-            self._last_logged, self._changed_at = description, state.at
+            self._last_logged = description
+            self._changed_at = state.at
             self._log.info("monitor", description)
         for listener in self.listeners:
             listener(state)
@@ -226,8 +227,6 @@ def _description(state: ServerState) -> str:
     if not state.serving:
         return state.not_ready_reason
     role = "a replica" if state.is_replica else "a primary"
-    return (
-        f"the server is {role} and not ready: it {state.not_ready_reason}"
-        if state.not_ready_reason
-        else f"the server is {role}, ready"
-    )
+    if state.not_ready_reason:
+        return f"the server is {role} and not ready: it {state.not_ready_reason}"
+    return f"the server is {role}, ready"

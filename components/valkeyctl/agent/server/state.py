@@ -206,7 +206,8 @@ class ReplicaOffsets:
     def record_poll(self, state: ServerState) -> None:
         """Update the baseline from a poll of the local server, which must be serving."""
         if state.is_replica:
-            self.baseline = ("", 0) if state.link_up else self.baseline
+            if state.link_up:
+                self.baseline = ("", 0)
             return
         stream = state.fields.get("master_replid", "")
         if stream != self.baseline[0]:

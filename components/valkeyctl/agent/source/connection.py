@@ -49,7 +49,8 @@ def read_info(link: ServerConnection, source: SourceConfig) -> Mapping[str, str]
             return info_fields(reply)
     except (OSError, MalformedReplyError) as error:
         raise _unreachable(source, error) from error
-    remedy = _CREDENTIALS_REMEDY if reply.code == "NOAUTH" else PERMISSIONS_REMEDY if reply.code == "NOPERM" else ""
+    remedies = {"NOAUTH": _CREDENTIALS_REMEDY, "NOPERM": PERMISSIONS_REMEDY}
+    remedy = remedies.get(reply.code, "")
     raise ValkeyctlError(f"{source.address} rejected INFO", cause=one_line(reply.text), remedy=remedy)
 
 

@@ -141,7 +141,8 @@ class SourceFollower:
             self._close("this member is no longer attached to it")
             self._latest = began_at, SourceReport(observes=False)
             return
-        session = self._session = self._session or SourceSession(self._local, source)
+        session = self._session or SourceSession(self._local, source)
+        self._session = session
         report = session.observe()
         self._latest = began_at, report
         if report.problem is not None:

@@ -68,8 +68,10 @@ class Relay:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._listener.settimeout(POLL_S)
         self.address = Address(*self._listener.getsockname())
-        self.received_bytes = self.full_syncs = 0
-        self.refusal = self.stream_id = ""
+        self.received_bytes = 0
+        self.full_syncs = 0
+        self.refusal = ""
+        self.stream_id = ""
         threading.Thread(target=self._accept, name="relay", daemon=True).start()
 
     @property
@@ -154,7 +156,8 @@ class Relay:
             directions = [(replica, source)] if is_held else [(source, replica), (replica, source)]
             for sender, receiver in directions:
                 with suppress(BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-                    unsent[receiver] = data = unsent[receiver] or sender.recv(CHUNK_BYTES)
+                    data = unsent[receiver] or sender.recv(CHUNK_BYTES)
+                    unsent[receiver] = data
                     if not data:
                         return
                     count = receiver.send(data)

@@ -134,7 +134,8 @@ def may_replicate(local: LocalMember, source: SourceConfig) -> bool:
     env = local.environment
     state = read_desired_state(api, env.namespace, env.instance)
     lease = read_primary_lease(api, env.namespace, env.instance)
-    return state is not None and state.source == source and (lease is None or lease.holder is None)
+    is_vacant = lease is None or lease.holder is None
+    return state is not None and state.source == source and is_vacant
 
 
 class RetryLimit:
@@ -218,7 +219,8 @@ class SourceSession:
         # Not the replication offset, which also advances with `PING`, expired keys and the messages of Sentinels.
         writes = (info.get("run_id"), info.get("rdb_changes_since_last_save") or info.get("master_repl_offset"))
         if writes != self._writes:
-            self._writes, self._written_at = writes, time.monotonic()
+            self._writes = writes
+            self._written_at = time.monotonic()
         return info
 
     def _compare(self, info: Mapping[str, str]) -> SourceReport:

@@ -93,11 +93,9 @@ class ClusterStartPolicy(StartPolicy):
         except (OSError, NodeTableError) as error:
             # An unreadable disk is not an empty one, and the next read may succeed.
             reason = f"cannot read the data directory ({error})"
-            return (
-                DelayStart(reason, rules.disk_s)
-                if waited_s < rules.disk_s
-                else Start(f"{reason}; see the server's log")
-            )
+            if waited_s < rules.disk_s:
+                return DelayStart(reason, rules.disk_s)
+            return Start(f"{reason}; see the server's log")
         me = self._ranked_as(Role.PRIMARY, on_disk)
         if on_disk.data.kind in AOF_KINDS:
             # A damaged AOF ranks as no data, but the server cannot start empty from it. Do not delay its repair.
@@ -110,7 +108,8 @@ class ClusterStartPolicy(StartPolicy):
         verdict = decide(me, statuses, waited_s, timeouts=rules)
         if isinstance(verdict, Start) and not verdict.release_slots and len(with_cached) > len(statuses):
             cached_verdict = decide(me, with_cached, waited_s, timeouts=rules)
-            verdict = cached_verdict if isinstance(cached_verdict, DelayStart) else verdict
+            if isinstance(cached_verdict, DelayStart):
+                verdict = cached_verdict
         if membership is MembershipState.UNKNOWN and isinstance(verdict, Start) and waited_s < rules.membership_s:
             return DelayStart("no peer has confirmed yet that this node is still in the cluster", rules.membership_s)
         if isinstance(verdict, DelayStart) or not self._failed_starts.may_set_aside:

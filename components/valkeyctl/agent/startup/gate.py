@@ -146,7 +146,8 @@ class StartupGate:
         self._failsafe.revoke()
         self._policy.on_request()
         self._changes.last = ""
-        requested_at = self.held_since = time.monotonic()
+        requested_at = time.monotonic()
+        self.held_since = requested_at
         while worker.keep_running() and self._channel.pending_token() == token:
             if self._monitor.state.phase is not ServerPhase.DOWN:
                 # The requesting script is the container's only process, so the previous server has exited. Wait for the

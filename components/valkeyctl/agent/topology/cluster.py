@@ -34,7 +34,8 @@ class ClusterAgent:
     mode = None
 
     def __init__(self, environment: Environment, log: Log) -> None:
-        self.local = local = LocalMember(environment, log, CLUSTER_POLL)
+        local = LocalMember(environment, log, CLUSTER_POLL)
+        self.local = local
         self._status = ClusterStatusReporter(local)
         self._peer_api = PeerApi(environment, local.files.passwords)
         self.peers = Peers(environment, self._peer_api, self._status.current_or_placeholder, log)

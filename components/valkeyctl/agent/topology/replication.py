@@ -65,11 +65,14 @@ class ReplicationAgent:
     """The `AgentTopology` of a replication group's member."""
 
     def __init__(self, environment: Environment, log: Log, mode_type: type[FailoverMode]) -> None:
-        self.local = local = LocalMember(environment, log, REPLICATION_POLL)
+        local = LocalMember(environment, log, REPLICATION_POLL)
+        self.local = local
         self._peer_api = PeerApi(environment, local.files.passwords)
         self.peers = Peers(environment, self._peer_api, self._local_status, log)
-        self._group = group = ReplicationGroup(local, self.peers)
-        self._status = status = ReplicationStatusReporter(local, group.desired)
+        group = ReplicationGroup(local, self.peers)
+        self._group = group
+        status = ReplicationStatusReporter(local, group.desired)
+        self._status = status
         self.mode = status.mode = mode_type(local, status, group)
         self._router = group.routing = ClientRouter(local, group, self.mode)
         self._source = SourceLoop(local, status, group)

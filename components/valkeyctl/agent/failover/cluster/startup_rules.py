@@ -97,7 +97,8 @@ def _promoted(me: MemberStatus, peers: PeerStatuses) -> Iterator[SlotOwner]:
     """
     replicas = {follower.node_id for follower in me.shard_replicas if follower.primary_id == me.node_id}
     for status in peers.values():
-        if status.node_id in replicas and status.role is Role.PRIMARY and (status.slots & me.slots or not me.slots):
+        was_promoted = status.node_id in replicas and status.role is Role.PRIMARY
+        if was_promoted and (status.slots & me.slots or not me.slots):
             yield SlotOwner(status.node_id, status.member, status.config_epoch, status.slots)
 
 
@@ -114,8 +115,8 @@ def _decide_from_peers(
     newer = [*_offline_owners(me, peers, timeouts), *_replicas_ahead(me, peers, own_data, timeouts)]
     replicas = [entry.member for entry in me.shard_replicas if entry.primary_id == me.node_id]
     silent = sorted({*filter(None, replicas)} - {me.member, *peers})
-    unnamed = replicas.count(None)
-    missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
+    unnamed = ["a replica with an unknown hostname" for replica in replicas if replica is None]
+    missing = ", ".join([*map(str, silent), *unnamed])
     timeout_s = timeouts.with_aof_s if _was_not_failed_over(me, peers) else timeouts.absent_s
     if silent and me.data.kind not in AOF_KINDS:
         timeout_s = max(timeout_s, timeouts.without_aof_s)

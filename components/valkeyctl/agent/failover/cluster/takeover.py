@@ -70,7 +70,9 @@ class TakeoverLoop:
                 pause_s = RETRY_INTERVAL_S
             else:
                 pause_s = IDLE_INTERVAL_S
-                self._down_at = self._silent_at = self._forced_at = None
+                self._down_at = None
+                self._silent_at = None
+                self._forced_at = None
                 self._changes.last = ""
 
     def on_poll(self, state: ServerState) -> None:
@@ -101,7 +103,8 @@ class TakeoverLoop:
         decision = decide_takeover(me, statuses, down_s, forced_s=forced_s, timeouts=rules)
         if isinstance(decision, PromoteNow) and len(with_silent) > len(statuses):
             cautious = decide_takeover(me, with_silent, down_s, forced_s=forced_s, timeouts=rules)
-            decision = cautious if isinstance(cautious, Stay) else decision
+            if isinstance(cautious, Stay):
+                decision = cautious
         if not isinstance(decision, PromoteNow):
             self._changes.write(str(decision))
         else:

@@ -118,9 +118,10 @@ class _Takeover:
         self.unresponsive = {status.member for status in others} - {status.member for status in other_replicas}
         self.ranking = CandidateRanking([me, *other_replicas])
         self.other_replicas = sorted(other_replicas, key=self.ranking.position)
-        by_id = next((status for status in peers.values() if status.node_id == primary_entry.node_id), None)
+        self.primary = next((status for status in peers.values() if status.node_id == primary_entry.node_id), None)
         # If the primary's Pod now has another node ID, that Pod's status proves that the old node is gone.
-        self.primary = by_id or (peers.get(primary_entry.member) if primary_entry.member is not None else None)
+        if self.primary is None and primary_entry.member is not None:
+            self.primary = peers.get(primary_entry.member)
 
     def why_primary_stays(self) -> str:
         """Return why the primary must not be replaced, or "" if it should be."""
@@ -154,7 +155,8 @@ class _Takeover:
                 return f"{other.member} is a better candidate, and its server is {other.server}"
         silent = ", ".join(map(str, self._silent()))
         in_sync = self.me.data.kind is DataKind.IN_MEMORY and self.me.synced
-        if silent and down_s < (self.timeouts.silent_s if in_sync else self.timeouts.absent_s):
+        timeout_s = self.timeouts.silent_s if in_sync else self.timeouts.absent_s
+        if silent and down_s < timeout_s:
             return f"no status yet from {silent}"
         return ""
 
@@ -227,7 +229,7 @@ class _Takeover:
         for voter in voters:
             status = by_id.get(voter.node_id)
             replaced = status is None and voter.member in self.peers
-            down += (
-                replaced or (status is not None and not status.running) or voter.node_id == self.primary_entry.node_id
-            )
+            stopped = status is not None and not status.running
+            if replaced or stopped or voter.node_id == self.primary_entry.node_id:
+                down += 1
         return len(voters) - down > len(voters) // 2

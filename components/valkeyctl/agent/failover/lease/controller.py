@@ -98,8 +98,11 @@ class LeaseController(Routing):
         self.fence = Fence(local.environment.run)
         self._server = FencedServer(local, self.fence, clock)
         self.in_sync: frozenset[Member] = frozenset()
-        self.switchover_deadline = self._failsafe_at = self._retry_switchover_at = float("-inf")
-        self._queried_at = self._disk_switchover_at = float("-inf")
+        self.switchover_deadline = float("-inf")
+        self._failsafe_at = float("-inf")
+        self._retry_switchover_at = float("-inf")
+        self._queried_at = float("-inf")
+        self._disk_switchover_at = float("-inf")
         self.shutting_down = False
         """Whether the local server is about to stop. It is not promoted again until a new process has started."""
         self._retired: HolderIdentity | None = None
@@ -457,7 +460,8 @@ class LeaseController(Routing):
 
         The new deadline counts from before the request and ends `KILL_MARGIN_S` before the shortest grant does.
         """
-        requested_at = self._failsafe_at = self._now()
+        requested_at = self._now()
+        self._failsafe_at = requested_at
         others = lease_state.other_candidates
         statuses = self._query_peers(lease_state, self.timing.failsafe_s) if others else {}
         granted = [statuses[member].failsafe_granted_s if member in statuses else 0.0 for member in others]

@@ -280,7 +280,8 @@ class FencedServer:
                 environment = self._local.environment
                 listener = Address(environment.address, environment.client_port)
                 link.execute(("CLIENT", "KILL", "USER", OPERATOR, "LADDR", str(listener)))
-            run_id, info = _run_id(link), replication_info(link)
+            run_id = _run_id(link)
+            info = replication_info(link)
             if info.is_primary:
                 demote(ServerLink(lambda: link), follow or NO_PRIMARY)
                 info = replication_info(link)

@@ -81,9 +81,11 @@ class LeaseClient:
         self.observed: ObservedLease | None = None
         self.replacement: PrimaryLease | None = None
         self.switchover_since: float | None = None
-        self.last_response_at = self.api_reachable_since = self.renewed_at = self.tried_at = self.rolled_back_until = (
-            float("-inf")
-        )
+        self.last_response_at = float("-inf")
+        self.api_reachable_since = float("-inf")
+        self.renewed_at = float("-inf")
+        self.tried_at = float("-inf")
+        self.rolled_back_until = float("-inf")
         self._polled_at = float("-inf")
         self._other_renewed_at: float | None = None
 
@@ -240,7 +242,8 @@ class LeaseClient:
         lease = parse_primary_lease(obj, self._env.instance)
         with self._lock:
             self._record_response()
-            self.replacement, last = None, self.observed
+            self.replacement = None
+            last = self.observed
             current = ObservedLease(lease, now)
             if last is not None and not _is_newer(lease.version, last.lease.version):
                 if last is not before or lease.version == last.lease.version:
@@ -249,9 +252,10 @@ class LeaseClient:
                 self._log.warning(SOURCE, "accepting an older Lease resourceVersion: the API server was rolled back")
             is_target = lease.holder == self.me and lease.previous_holder is not None
             same = last is not None and last.lease.previous_holder == lease.previous_holder
-            self.switchover_since = (
-                (self.switchover_since if same and self.switchover_since else now) if is_target else None
-            )
+            if not is_target:
+                self.switchover_since = None
+            elif not same or not self.switchover_since:
+                self.switchover_since = now
             if lease.holder not in (None, self.me):
                 self._other_renewed_at = now
             self.observed = current

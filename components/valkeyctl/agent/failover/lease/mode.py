@@ -133,11 +133,9 @@ class LeaseFailover(FailoverMode):
             if not state.serving:
                 return f"switchover skipped: the server is {state.phase}"
             if state.is_replica:
-                return (
-                    "switchover complete: the server is a replica now"
-                    if was_primary
-                    else "no switchover needed: the server is a replica"
-                )
+                if was_primary:
+                    return "switchover complete: the server is a replica now"
+                return "no switchover needed: the server is a replica"
             was_primary = True
             self._controller.switchover_deadline = boot_time() + (deadline - now)
             self._wake.set()

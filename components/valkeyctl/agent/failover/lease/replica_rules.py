@@ -89,11 +89,12 @@ def _await_switchover(state: LeaseState, previous: HolderIdentity) -> Action:
     This agent must not promote its server while the old primary can accept writes. It clears `stay_primary` only
     after the previous holder's deadline has passed, or after it retires or reports a replica with a disarmed fence.
     """
-    if previous == state.retired or (
+    previous_has_expired = (
         state.observed is not None
         and state.switchover_since is not None
         and state.now - state.switchover_since >= state.observed.expiry_s
-    ):
+    )
+    if previous == state.retired or previous_has_expired:
         return HoldLease("the previous holder can no longer write") if state.is_due(RETRY_S) else Idle()
     if state.writable_until is not None and not state.is_due(state.timing.renew_s):
         return Idle()
@@ -154,11 +155,9 @@ def _transfer_after_exit(state: LeaseState, lease: PrimaryLease, spec: Replicati
     """
     if state.switchover_on_stop and not state.other_candidates and spec.members == (state.me.member,):
         replacement = HolderIdentity(state.me.member)
-        return (
-            Idle()
-            if lease.holder == replacement
-            else TransferLease(replacement, stay_primary=False, why="this Pod is terminating")
-        )
+        if lease.holder == replacement:
+            return Idle()
+        return TransferLease(replacement, stay_primary=False, why="this Pod is terminating")
     ready = {member: status for member, status in peers.items() if member in state.in_sync and status.api_reachable}
     choice = _choose(state, spec, ready, last=state.me.member)
     if choice.winner is None:
@@ -228,7 +227,8 @@ def _acquire(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec, peer
         return Idle(f"not acquiring the Lease: {choice.winner} is a better candidate")
     if _holder_may_return(lease, spec, peers, holder) and (why := _why_wait(state, peers)):
         return Idle(f"waiting for {holder} to return: {why}")
-    return HoldLease("it expired" if state.expired else "its holder retired") if state.is_due(RETRY_S) else Idle()
+    reason = "it expired" if state.expired else "its holder retired"
+    return HoldLease(reason) if state.is_due(RETRY_S) else Idle()
 
 
 def _with_api_access(peers: PeerStatuses) -> PeerStatuses:

@@ -62,11 +62,8 @@ def without_automatic_failover(state: LeaseState) -> Action:
     if state.own.is_primary:
         if state.holds or state.lease is None:
             return renew(state)
-        return (
-            AllowWritesUntil(NO_DEADLINE)
-            if state.writable_until is not None and state.writable_until < NO_DEADLINE
-            else Idle()
-        )
+        has_deadline = state.writable_until is not None and state.writable_until < NO_DEADLINE
+        return AllowWritesUntil(NO_DEADLINE) if has_deadline else Idle()
     if not state.holds or state.lease_write_in_flight or state.upstream is None or not state.own.is_settled_replica:
         return Idle()
     if state.peers is None:
@@ -127,11 +124,9 @@ def as_primary(state: LeaseState) -> Action:
         return renew(state)
     if lease.holder is None:
         return _adopt(state)
-    return (
-        _continue_switchover(state, lease.holder)
-        if lease.previous_holder == state.me
-        else _demote_non_holder(state, lease.holder)
-    )
+    if lease.previous_holder == state.me:
+        return _continue_switchover(state, lease.holder)
+    return _demote_non_holder(state, lease.holder)
 
 
 def renew(state: LeaseState) -> Action:
@@ -146,7 +141,8 @@ def renew(state: LeaseState) -> Action:
             return transfer
         # Renew early until `last_primary` names this member: it is the only record that this server accepted writes.
         unrecorded = state.lease is not None and state.lease.last_primary != state.me.member
-        if state.writable_until is None or state.is_due(RETRY_S if failing or unrecorded else state.timing.renew_s):
+        interval_s = RETRY_S if failing or unrecorded else state.timing.renew_s
+        if state.writable_until is None or state.is_due(interval_s):
             return HoldLease()
     if (
         0 < state.remaining_s < FAILSAFE_AT * state.timing.soft_s
@@ -179,7 +175,8 @@ def _start_switchover(state: LeaseState) -> Action | None:
     best = next(iter(_switchover_targets(state, state.spec, state.peers, requested)), None)
     # Ignore a request that would move the role from a working disk to a failing one.
     is_requested = best is not None and best.member == requested and (best.disk_ok or not state.own.disk_ok)
-    if best is None or not (any_target or is_requested or (disk_fails and best.disk_ok)):
+    has_better_disk = best is not None and disk_fails and best.disk_ok
+    if best is None or not (any_target or is_requested or has_better_disk):
         return None
     why = "the local server rejects writes because of a disk error" if disk_fails else "switchover requested"
     return TransferLease(best.identity, stay_primary=True, why=why)
@@ -247,11 +244,9 @@ def _demote_non_holder(state: LeaseState, holder: HolderIdentity) -> Action:
     peer = state.peers.get(holder.member)
     follows = peer is not None and peer.is_settled_replica and state.member_at(peer.upstream) == state.me.member
     if peer is not None and peer.identity == holder and follows:
-        return (
-            Idle("waiting for the Lease: its holder switched over to this member")
-            if state.writable_until is not None
-            else AllowWritesUntil(state.now + UNLEASED_WRITES_S)
-        )
+        if state.writable_until is not None:
+            return Idle("waiting for the Lease: its holder switched over to this member")
+        return AllowWritesUntil(state.now + UNLEASED_WRITES_S)
     return DemoteSelf(holder.member, f"{holder.member} holds the Lease")
 
 

@@ -31,16 +31,14 @@ def may_force(state: StartupState) -> bool:
     """Return whether the exited primary may need to be replaced, and no peer reports an obstacle. Pure."""
     me = state.me
     quorum = state.quorum
-    return (
-        me.held
-        and me.data.kind is not DataKind.COMPLETE_AOF
-        and state.reported_primary == me.member
-        and quorum.has_majority
-        and not quorum.failing_over
-        and quorum.silent_s + HEAD_START_S <= state.down_after_s
-        and all(peer.candidate and peer.upstream == me.member and not peer.stopping for peer in state.peers.values())
-        and (bool(members_ahead(state)) or not _all_responded(state))
-    )
+    needs_replacement = me.held and me.data.kind is not DataKind.COMPLETE_AOF and state.reported_primary == me.member
+    sentinels_are_idle = quorum.has_majority and not quorum.failing_over
+    has_head_start = quorum.silent_s + HEAD_START_S <= state.down_after_s
+    if not (needs_replacement and sentinels_are_idle and has_head_start):
+        return False
+    if not all(peer.candidate and peer.upstream == me.member and not peer.stopping for peer in state.peers.values()):
+        return False
+    return bool(members_ahead(state)) or not _all_responded(state)
 
 
 def selects_newest(state: StartupState, leader: Address, member_at: Callable[[str], Member | None]) -> bool:

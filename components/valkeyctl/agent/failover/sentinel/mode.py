@@ -180,7 +180,8 @@ class SentinelMode(FailoverMode):
         while worker.keep_running():
             server = self._local.monitor.wait(after=number, timeout_s=pause_s)
             number = server.number
-            self._is_successor &= server.is_primary
+            if not server.is_primary:
+                self._is_successor = False
             if not server.serving or server.is_fenced or self._desired.has_source:
                 self._unsettled_since = self._leaderless_since = None
                 self.problems = ()
@@ -224,7 +225,13 @@ class SentinelMode(FailoverMode):
         if settled:
             self._failovers.reset()
             self._confirmed_epoch = epoch
-        quorum = self._query_if_due(STEADY_POLL_S if steady else REPLY_FRESH_S if settled else FAST_POLL_S)
+        if steady:
+            interval_s = STEADY_POLL_S
+        elif settled:
+            interval_s = REPLY_FRESH_S
+        else:
+            interval_s = FAST_POLL_S
+        quorum = self._query_if_due(interval_s)
         if quorum is not None:
             if settled:
                 self.problems = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
@@ -248,7 +255,8 @@ class SentinelMode(FailoverMode):
 
     def _query_if_due(self, pause_s: float) -> SentinelQuorum | None:
         """Query the Sentinels if this thread last did `pause_s` ago (`SLOW_POLL_S` in a long change); else None."""
-        if time.monotonic() - self._polled_at < (pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S):
+        interval_s = pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S
+        if time.monotonic() - self._polled_at < interval_s:
             return None
         quorum = self.sentinels.query()
         self._polled_at = time.monotonic()

@@ -97,12 +97,10 @@ def is_failover_stuck(state: StartupState) -> bool:
         and others <= set(state.peers)
         and not any(status.running for status in state.peers.values())
     )
-    return _died_after_selection(state) or (
-        state.quorum.has_majority
-        and state.reported_primary == state.me.member
-        and state.quorum.failing_over
-        and none_running
-    )
+    if _died_after_selection(state):
+        return True
+    is_reported_primary = state.quorum.has_majority and state.reported_primary == state.me.member
+    return is_reported_primary and state.quorum.failing_over and none_running
 
 
 def may_replace(state: StartupState) -> bool:

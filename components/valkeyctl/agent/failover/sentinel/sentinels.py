@@ -51,7 +51,8 @@ class SentinelSet:
         self._addresses = SentinelAddresses(lambda host: tls_handshake(local.environment, host), group.dns)
         self._mounted: tuple[bytes, ...] = ()
         self.quorum = SentinelQuorum()
-        self.queried_at = self._query_started_at = float("-inf")
+        self.queried_at = float("-inf")
+        self._query_started_at = float("-inf")
 
     def queried_since(self, since: float) -> SentinelQuorum:
         """Return the replies to a query that started after the monotonic time `since`. Queries only if needed."""
