@@ -81,9 +81,13 @@ class BackupGuard:
 
     def __init__(self, job: Job) -> None:
         self._job = job
-        self._initial = record = _read_record(job)
+        record = _read_record(job)
+        self._initial = record
         self.is_restore_pending = record is not None and record.is_active
-        if record is not None and record.is_active and not (record.was_serving and record.is_preparing):
+        if record is None or not record.is_active:
+            return
+        has_previous_data = record.was_serving and record.is_preparing
+        if not has_previous_data:
             raise _backup_refused(f"its bootstrap from {record.origin} is not complete")
 
     def endpoints(self) -> Mapping[Member, Endpoint]:

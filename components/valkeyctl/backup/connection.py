@@ -127,7 +127,8 @@ class Connection:
             replies = self._reader.read(count * len(_OK))
             if replies != _OK * count:
                 line = next((line for line in replies.splitlines(keepends=True) if line != _OK), b"")
-                line += b"" if line.endswith(b"\n") else self._reader.readline()
+                if not line.endswith(b"\n"):
+                    line += self._reader.readline()
                 if not line.endswith(b"\n"):
                     raise EOFError
                 if not line.startswith(b"-"):

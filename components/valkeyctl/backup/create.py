@@ -79,7 +79,8 @@ class BackupRun:
         """
         self.report.progress(f"starting backup {self.name} in {self.storage.location}")
         try:
-            files, earlier = self._store_shards(), list_backups(self.storage, self.report.warn)
+            files = self._store_shards()
+            earlier = list_backups(self.storage, self.report.warn)
             manifest = self._manifest(files, earlier)
             self.earlier = with_adoptions([*earlier, manifest])[:-1]
             self._reconcile_files(manifest)

@@ -129,9 +129,9 @@ def check_fit(dataset: Dataset, capacity: Capacity, max_ratio: float = OVERFULL_
 def _encoding_warning(dataset: Dataset, capacity: Capacity) -> str:
     differing = (f"{name}: {value}" for name, value in dataset.encoding.items() if capacity.encoding.get(name) != value)
     settings = ", ".join(differing)
-    return settings and (
-        f"the data may need several times more memory than in the backup, unless `config` also has `{{{settings}}}`"
-    )
+    if not settings:
+        return ""
+    return f"the data may need several times more memory than in the backup, unless `config` also has `{{{settings}}}`"
 
 
 def encoding_settings(config: Mapping[str, str]) -> dict[str, str]:

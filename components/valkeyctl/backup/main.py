@@ -192,7 +192,10 @@ def _verify(job: Job, args: argparse.Namespace) -> Result:
 def _record_verification(job: Job, manifest: Manifest, *, is_latest: bool) -> None:
     """Record that the newest backup is restorable. An older one proves nothing about the backups that are taken now."""
     status = read_status(*job.scope)
-    if status and (is_latest or (status.last_backup and status.last_backup.name == manifest.name)):
+    if status is None:
+        return
+    is_last_recorded = status.last_backup is not None and status.last_backup.name == manifest.name
+    if is_latest or is_last_recorded:
         write_last_verification(*job.scope, BackupEvent(manifest.name, timestamp()))
 
 

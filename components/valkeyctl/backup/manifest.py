@@ -124,7 +124,8 @@ class Manifest:
     @property
     def creator(self) -> str:
         """The instance that was backed up, such as `valkey/sessions (acme/valkey/prod/sessions)`."""
-        return f"{self.namespace}/{self.instance}{self.owner and f' ({self.owner})'}"
+        owner = f" ({self.owner})" if self.owner else ""
+        return f"{self.namespace}/{self.instance}{owner}"
 
     @property
     def start_time(self) -> datetime:
@@ -298,7 +299,10 @@ def find_backup(
 def _refuse_unreadable_after(latest: Manifest | None, listing: Listing) -> None:
     """Raise the error of an unreadable backup that may be newer than `latest`, because `LATEST` must not skip data."""
     for name in sorted(listing.unreadable, reverse=True):
-        if (start := start_time_of(name)) and (latest is None or start >= latest.start_time.replace(microsecond=0)):
+        start = start_time_of(name)
+        if start is None:
+            continue
+        if latest is None or start >= latest.start_time.replace(microsecond=0):
             error = listing.unreadable[name]
             error.remedy += " To use an older backup instead, name it."
             raise error
@@ -342,7 +346,12 @@ def download(storage: Storage, manifest: Manifest, shard: ShardFile, target: Pat
 def require_size(storage: Storage, manifest: Manifest, shard: ShardFile, size: int | None) -> None:
     """Raise PermanentError unless a shard's file has the manifest's size. `size` is None if the file is missing."""
     if size != shard.size_bytes:
-        state = "missing" if size is None else "truncated" if size < shard.size_bytes else "too long"
+        if size is None:
+            state = "missing"
+        elif size < shard.size_bytes:
+            state = "truncated"
+        else:
+            state = "too long"
         raise PermanentError(
             f"{storage.location}/{manifest.path_of(shard)} is {state}",
             cause=f"it has {size or 0:,} bytes, and the manifest records {shard.size_bytes:,}",

@@ -29,7 +29,10 @@ ENVIRONMENT: dict[str, str] = dict.fromkeys(("MALLOC_CONF", "JE_MALLOC_CONF"), "
 START_TIMEOUT_S = 60.0
 REWRITE_TIMEOUT_S = 3600.0
 
-_SOCKET, _LOG, _RDB, _DOWNLOAD = "server.sock", "server.log", "dump.rdb", "download.rdb"
+_SOCKET = "server.sock"
+_LOG = "server.log"
+_RDB = "dump.rdb"
+_DOWNLOAD = "download.rdb"
 _NAME = "the scratch server"
 _MEMORY_REMEDY = (
     "Give the scratch server enough memory for the largest file. It has the instance's `resources`, which "
@@ -183,7 +186,8 @@ class ScratchFile:
         with self._explaining_failure():
             self.server.call(("BGREWRITEAOF",))
             for _ in Poll("the AOF rewrite", REWRITE_TIMEOUT_S, 0.01):
-                if (info := self.server.info())["aof_rewrite_in_progress"] == "0":
+                info = self.server.info()
+                if info["aof_rewrite_in_progress"] == "0":
                     status = info["aof_last_bgrewrite_status"]
                     break
                 throttle.progress(f"dividing a large key: {info['aof_current_rewrite_time_sec']}s")

@@ -155,7 +155,9 @@ def storage_from(variables: Mapping[str, str]) -> Storage:
     url = variables.get(URL_VARIABLE, "")
     if not url:
         raise PermanentError(f"the environment variable {URL_VARIABLE} is missing")
-    return BucketStorage(service, url, variables) if (service := service_of(url)) else DirectoryStorage(Path(url))
+    if service := service_of(url):
+        return BucketStorage(service, url, variables)
+    return DirectoryStorage(Path(url))
 
 
 #: Bytes after which a file is flushed to disk. Unwritten pages count toward the container's memory limit.
@@ -178,7 +180,8 @@ class DirectoryStorage:
             for entry in parent.iterdir():
                 # `lost+found` is not readable, and another Job may be deleting an expired backup.
                 with suppress(PermissionError, FileNotFoundError):
-                    for file in filter(Path.is_file, entry.iterdir() if entry.is_dir() else [entry]):
+                    children = entry.iterdir() if entry.is_dir() else [entry]
+                    for file in filter(Path.is_file, children):
                         sizes[file.relative_to(parent).as_posix()] = file.stat().st_size
         return sizes
 

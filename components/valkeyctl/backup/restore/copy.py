@@ -131,7 +131,8 @@ def require_empty(primaries: Sequence[Info]) -> None:
 def _check_capacity(
     dataset: Dataset, instance: Instance, report: Reporter, max_ratio: float = OVERFULL_RATIO
 ) -> Capacity:
-    with instance.connect(primaries := instance.discover()) as target:
+    primaries = instance.discover()
+    with instance.connect(primaries) as target:
         target.select(max(dataset.databases, default=0))
         info = target.info()[0]
     maxmemory = int(info["maxmemory"])

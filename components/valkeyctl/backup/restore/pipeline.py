@@ -49,7 +49,8 @@ class Pipeline:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self.queued: list[bytes] = []
-        self._unconfirmed = self._unchecked_bytes = 0
+        self._unconfirmed = 0
+        self._unchecked_bytes = 0
         self._info = connection.info()
 
     def send(self, *, replies_are_ok: bool = True) -> None:

@@ -18,11 +18,35 @@ Span = tuple[int, int]
 Record = tuple[bytes, int, Span]
 """A key, its expiration time as in `Entry`, and the location of its type, name and value."""
 
-_SIGNATURE_BYTES, _CHECKSUM_BYTES = 9, 8
-_STRING, _MODULE, _STREAM_1, _STREAM_2, _STREAM_3, _VOLATILE_HASH = 0, 7, 15, 19, 21, 22
-_FUNCTION, _MODULE_AUX, _IDLE, _FREQUENCY, _AUX, _RESIZE, _EXPIRY_MS, _SELECT, _EOF = 245, *range(247, 253), 254, 255
-#: The first byte of a length: those below `_14_BITS` are the length itself. From `_INT_8` on, it is a string encoding.
-_14_BITS, _32_BITS, _64_BITS, _INT_8, _LZF = 0x40, 0x80, 0x81, 0xC0, 0xC3
+_SIGNATURE_BYTES = 9
+_CHECKSUM_BYTES = 8
+
+# The types of values.
+_STRING = 0
+_MODULE = 7
+_STREAM_1 = 15
+_STREAM_2 = 19
+_STREAM_3 = 21
+_VOLATILE_HASH = 22
+
+# The opcodes.
+_FUNCTION = 245
+_MODULE_AUX = 247
+_IDLE = 248
+_FREQUENCY = 249
+_AUX = 250
+_RESIZE = 251
+_EXPIRY_MS = 252
+_SELECT = 254
+_EOF = 255
+
+# The first byte of a length: those below `_14_BITS` are the length itself. From `_INT_8` on, it is a string encoding.
+_14_BITS = 0x40
+_32_BITS = 0x80
+_64_BITS = 0x81
+_INT_8 = 0xC0
+_LZF = 0xC3
+
 #: The memory that a server needs for an element besides its bytes, roughly.
 _ELEMENT_OVERHEAD = 32
 #: The same for a key.
@@ -37,7 +61,8 @@ def _stream(*, counters: int, group_counters: int, consumer_bytes: int) -> Shape
     nodes = (_TEXT, _TEXT)
     pending = (24, _NUMBER)
     consumers = (_TEXT, consumer_bytes, (16,))
-    return nodes, *[_NUMBER] * counters, (_TEXT, *[_NUMBER] * group_counters, pending, consumers)
+    groups = (_TEXT, *[_NUMBER] * group_counters, pending, consumers)
+    return nodes, *[_NUMBER] * counters, groups
 
 
 _VALUES: dict[int, Shape] = {
@@ -91,7 +116,9 @@ class RdbFile:
     """
 
     def __init__(self, data: mmap | bytes) -> None:
-        self.keys = self.volatile_hashes = self.expired_bytes = 0
+        self.keys = 0
+        self.volatile_hashes = 0
+        self.expired_bytes = 0
         self.large: list[tuple[int, Record]] = []
         self.rest: list[Span] = []
         self._data = data
@@ -149,13 +176,15 @@ class RdbFile:
             first = data[at]
             if kind == _STRING and first < _32_BITS:
                 size, at = (first, at + 1) if first < _14_BITS else ((first - _14_BITS) << 8 | data[at + 1], at + 2)
-                value = data[at : (at := at + size)]
-            elif kind == _STRING and (first != _LZF if first >= _INT_8 else self._number(at)[0] <= large_bytes):
+                value = data[at : at + size]
+                at += size
+            elif kind == _STRING and self._is_plain_string(at, large_bytes):
                 value, at = text(at)
                 size = len(value)
             else:
                 at, size = self._skip_module(at) if kind == _MODULE else self._skip(shapes[kind], at)
-                self.volatile_hashes += kind == _VOLATILE_HASH
+                if kind == _VOLATILE_HASH:
+                    self.volatile_hashes += 1
             self.keys += 1
             room -= size + len(key)
             if 0 < expires_at <= now_ms:
@@ -168,6 +197,14 @@ class RdbFile:
             else:
                 self.large.append((batch.database, (key, expires_at, (start, at))))
         return at
+
+    def _is_plain_string(self, at: int, large_bytes: int) -> bool:
+        """Return whether a string is an integer, or is uncompressed and has at most `large_bytes` bytes."""
+        first = self._data[at]
+        if first >= _INT_8:
+            return first != _LZF
+        size, _ = self._number(at)
+        return size <= large_bytes
 
     def _number(self, at: int) -> tuple[int, int]:
         """Return a length, and the offset after it."""

@@ -98,11 +98,9 @@ def _served_slots(member: Connection) -> SlotSet:
     if info["role"] != "master":
         return SlotSet()
     # Unlike the addresses in the node table, which may be external ones, a node's own slots are always usable.
-    return (
-        node_table(member.call(CLUSTER_NODES).decode()).myself.slots
-        if info["cluster_enabled"] == "1"
-        else SlotSet.all()
-    )
+    if info["cluster_enabled"] == "1":
+        return node_table(member.call(CLUSTER_NODES).decode()).myself.slots
+    return SlotSet.all()
 
 
 class Target:
