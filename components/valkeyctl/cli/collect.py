@@ -351,7 +351,8 @@ def _current(
     hints = _fixes(status, mark_served_data(pods, observation.outcomes.values()))
     rollout = pending_rollout(pods)
     # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
-    failure = _failure(status, pods) if status and (todo or rollout or phase is not Phase.READY) else ""
+    is_unsettled = todo or rollout or phase is not Phase.READY
+    failure = _failure(status, pods) if status and is_unsettled else ""
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
     steps = (line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING))
     memory = (*memory_conditions(observation.outcomes.values()), *limit_conditions(limits, observation.outcomes, pods))

@@ -115,8 +115,12 @@ class InstanceLogs:
             for container in self._running():
                 if container not in threads or not threads[container].is_alive():
                     since = latest.get(container)
-                    # `sinceTime` has a resolution of one second, so lines can repeat. They are dropped below.
-                    options = {"sinceTime": since} if since else query if container in existing else {}
+                    options: Mapping[str, Any] = {}
+                    if since:
+                        # `sinceTime` has a resolution of one second, so lines can repeat. They are dropped below.
+                        options = {"sinceTime": since}
+                    elif container in existing:
+                        options = query
                     threads[container] = threading.Thread(
                         target=self._copy, args=(container, options, lines), daemon=True
                     )

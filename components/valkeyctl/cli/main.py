@@ -385,7 +385,8 @@ def verify_backup(
 ) -> None:
     """Check a backup's checksums, and load its files into a scratch server. Exits with 1 if that fails."""
     if destination and instance and name == LATEST:  # The only argument is the name of the backup.
-        instance, name = None, instance
+        name = instance
+        instance = None
     with (
         _exit_on_error(),
         _stored_backups(

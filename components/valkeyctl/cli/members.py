@@ -214,17 +214,22 @@ def _sentinel_row(
         return SentinelOverview(pod.pod, node=pod.node, zone=zone, problem=unreachable_reason(pod, outcome))
     monitored = outcome.monitored
     primary = state.member_at(monitored.address) if monitored else None
-    problems = [
-        *pod_remarks(pod),
-        *([] if monitored else ["does not monitor this group"]),
-        *(["reports the primary as down"] if monitored and monitored.down else []),
-        *(["failover in progress"] if monitored and monitored.failing_over else []),
-        *([f"no quorum: {outcome.quorum_error}"] if monitored and not outcome.reaches_quorum else []),
-        *(["in TILT mode"] if outcome.in_tilt else []),
-    ]
+    problems = list(pod_remarks(pod))
+    if monitored:
+        if monitored.down:
+            problems.append("reports the primary as down")
+        if monitored.failing_over:
+            problems.append("failover in progress")
+        if not outcome.reaches_quorum:
+            problems.append(f"no quorum: {outcome.quorum_error}")
+    else:
+        problems.append("does not monitor this group")
+    if outcome.in_tilt:
+        problems.append("in TILT mode")
+    address = monitored.address if monitored else ""
     return SentinelOverview(
         pod.pod,
-        str(primary or (monitored.address if monitored else "")),
+        str(primary or address),
         len(outcome.others),
         node=pod.node,
         zone=zone,

@@ -76,7 +76,8 @@ class Report:
             for name, text in sorted(files.items()):
                 content = redact(text, self._secrets).encode()
                 entry = tarfile.TarInfo(f"{self._found.instance}-report/{name}")
-                entry.size, entry.mtime = len(content), int(time.time())
+                entry.size = len(content)
+                entry.mtime = int(time.time())
                 archive.addfile(entry, io.BytesIO(content))
 
     def _objects(self) -> None:

@@ -75,9 +75,14 @@ def _show(console: Console, overview: Overview) -> None:
 def _source_line(source: SourceOverview) -> str:
     if source.promotion_token:
         return f"fenced: promote {source.address} with the token {source.promotion_token}"
-    lags = [*([] if source.lag is None else [f"{source.lag:,} B"])]
-    lags += [] if source.lag_seconds is None else [format_age(source.lag_seconds)]
-    facts = [f"link {source.link}", *([f"lag {' and '.join(lags)}"] if lags else [])]
+    lags: list[str] = []
+    if source.lag is not None:
+        lags.append(f"{source.lag:,} B")
+    if source.lag_seconds is not None:
+        lags.append(format_age(source.lag_seconds))
+    facts = [f"link {source.link}"]
+    if lags:
+        facts.append(f"lag {' and '.join(lags)}")
     if source.server:
         writes = f"no writes for {source.idle_seconds} s" if source.idle_seconds else "accepting writes"
         facts[-1] += f"; source: {source.server}"

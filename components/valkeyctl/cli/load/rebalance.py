@@ -107,11 +107,13 @@ def measure(
     slow_pool = pool.slow_pool(_SIZES_TIMEOUT_S)
     results = slow_pool.each(primaries, lambda one: measure_sizes(one, servers[one.endpoint.member].keys))
     for member, server in servers.items():
-        if isinstance(result := results[member], ValkeyctlError):
+        result = results[member]
+        if isinstance(result, ValkeyctlError):
             raise result
         sizes |= result
         for slot, count in server.keys.items():
-            keys[slot], cores[slot] = count, server.cores(first.servers[member], slot) or 0.0
+            keys[slot] = count
+            cores[slot] = server.cores(first.servers[member], slot) or 0.0
     by_shard = {member.shard: server.memory for member, server in servers.items()}
     memory = [by_shard.get(shard) or _empty(list(by_shard.values())) for shard in range(len(layout))]
     is_atomic = all(supports_atomic_migration(server_version(server.info)) for server in servers.values())
@@ -142,7 +144,8 @@ def _empty(others: Sequence[Memory]) -> Memory:
 def propose(measured: Measurement, instance: str, by: str, shards: int) -> Proposal:
     """Plan a layout for `shards` shards that evens out `by`. Pure. Raises ValkeyctlError if the data does not fit."""
     before = measured.layout
-    memory = [*measured.memory, *[_empty(measured.memory)] * (shards - len(before))]
+    new_shards = [_empty(measured.memory)] * (shards - len(before))
+    memory = [*measured.memory, *new_shards]
     sizes, by_count = _sizes(measured)
     load: Sequence[float] = {"memory": sizes, "cpu": measured.cores, "keys": measured.keys}[by]
     large = {
@@ -154,7 +157,8 @@ def propose(measured: Measurement, instance: str, by: str, shards: int) -> Propo
     }
     pinned = {} if measured.is_atomic else large
     is_idle = max(totals(before, load)) < _NEGLIGIBLE[by]
-    load = [1.0] * SLOTS if is_idle else load
+    if is_idle:
+        load = [1.0] * SLOTS
     usage = Usage(before, load, (sizes, by_count), [_room(one) for one in memory], SlotSet.of(pinned))
     after = before if is_idle and shards == len(before) else balance(usage, shards)
     if after is None:

@@ -24,7 +24,10 @@ _COMMAND_BOUND = 0.7
 """The share of the time spent in commands above which I/O threads have too little to take over."""
 _SKEWED, _SKEWED_BYTES = 1.5, 10_000_000
 """The multiple of the mean, and the size, from which a shard's data is worth a hint."""
-_MAX_IO_THREADS, _SHOWN, _SLOW_LOG_AGE_S, _MIB = 8, 5, 3600, 1 << 20
+_MAX_IO_THREADS = 8
+_SHOWN = 5
+_SLOW_LOG_AGE_S = 3600
+_MIB = 1 << 20
 _MEMBER_COLUMNS = (
     *("pod", "role", "ops/s", "CPU", "main", "memory"),
     *("hits", "evicted/s", "clients", "in MB/s", "out MB/s"),
@@ -92,7 +95,8 @@ class Top:
         """Take a sample, and return the load since the previous one. The first has no rates. Raises KubeError."""
         before = self._last
         name = self.found.instance
-        now = self._last = take_sample(self.pool, self.found.discovery())
+        now = take_sample(self.pool, self.found.discovery())
+        self._last = now
         members = [
             _member_load(pod_name(name, member), member, before, now)
             for member in sorted({*self.found.desired.members, *now.servers, *now.errors})
