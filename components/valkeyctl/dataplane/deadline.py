@@ -135,7 +135,8 @@ class Deadline:
                 continue
             if spec.primaries.get(member.shard) == member.ordinal:
                 self.record(member, Milestone.SWITCHED_OVER)
-            owned = self._owned[member.shard] = self._owned.get(member.shard, EMPTY) | node.slots
+            owned = self._owned.get(member.shard, EMPTY) | node.slots
+            self._owned[member.shard] = owned
             self.record(member.shard, Milestone.SLOTS_OWNED, len(owned))
             for slot in node.migrating:
                 if slot in node.slots:

@@ -137,7 +137,8 @@ def with_loan(settings: Mapping[str, str], spare: int, *, has_aof: bool) -> dict
     lent = (spare + int(own)) // 2
     # Each member holds a write twice while it replicates it, and four times with an AOF (measured on 8.1 and 9.1).
     request = min(max(int(own), lent // (2 if has_aof else 1)), int(settings[QUERY_BUFFER_LIMIT]))
-    output["normal"], (replica, *soft) = (str(lent), own, _LOAN_S), output["replica"]
+    output["normal"] = (str(lent), own, _LOAN_S)
+    replica, *soft = output["replica"]
     if soft == ["0", "0"] and 0 < int(replica) < request * 5 // 4:  # The allocator rounds up by as much as a quarter.
         output["replica"] = (str(request * 5 // 4), replica, _LOAN_S)
     return {**settings, **dict(zip(LOAN_DIRECTIVES, (str(lent), _format_limits(output), str(request)), strict=True))}

@@ -366,7 +366,12 @@ def members_present(missing: Mapping[Member, Unreachable | Absent]) -> Condition
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
     parts += [outcome.detail for outcome in unreachable]
     reasons = {"".join(word.capitalize() for word in outcome.reason.split()) for outcome in unreachable}
-    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoReply"
+    if absent:
+        reason = "PodAbsent"
+    elif len(reasons) == 1:
+        reason = reasons.pop()
+    else:
+        reason = "NoReply"
     return Condition("MembersPresent", Status.FALSE, reason, join_truncated(parts))
 
 

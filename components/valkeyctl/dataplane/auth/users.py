@@ -76,7 +76,8 @@ class UserSpec:
     def __post_init__(self) -> None:
         if problem := name_problem(self.name):
             raise ValueError(f"the name {problem}")
-        if problem := rules_problem(self.rules.split(" ") if self.rules else ()):
+        rules = self.rules.split(" ") if self.rules else ()
+        if problem := rules_problem(rules):
             raise ValueError(f"the rules of user {self.name} {problem}")
 
     @property

@@ -53,13 +53,12 @@ def separate_from_foreign(state: ClusterState, builder: PlanBuilder[Action]) -> 
         else:
             builder.add(LeaveForeignCluster(member))
     holds_data = any(_may_hold_data(state, stale) for stale in state.foreign_nodes)
-    remedy = (
-        _REMEDY_RESET
-        if not holds_data
-        else _REMEDY_SEPARATE
-        if state.owned or state.loss_accepted
-        else _REMEDY_CHECK_DATA
-    )
+    if not holds_data:
+        remedy = _REMEDY_RESET
+    elif state.owned or state.loss_accepted:
+        remedy = _REMEDY_SEPARATE
+    else:
+        remedy = _REMEDY_CHECK_DATA
     grace_s = 0.0 if holds_data else FOREIGN_GRACE_S
     for stale in state.foreign_nodes:
         if reporters := sorted(stale.entries.keys() - leaving):

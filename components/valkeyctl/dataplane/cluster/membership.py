@@ -41,12 +41,13 @@ def meet_members(
 
     def should_meet(node: NodeView, other: NodeView) -> bool:
         # The server reconnects by itself if it has the right address.
-        return (
-            not has_address(node, other)
-            and (has_address(other, node) or _initiates_meet(node.member, other.member, primaries))
-            and _address_of(other) not in handshakes[node.member]
-            and _address_of(node) not in handshakes[other.member]
-        )
+        if has_address(node, other):
+            return False
+        is_initiator = has_address(other, node) or _initiates_meet(node.member, other.member, primaries)
+        if not is_initiator:
+            return False
+        in_handshake = _address_of(other) in handshakes[node.member] or _address_of(node) in handshakes[other.member]
+        return not in_handshake
 
     for node, unknown in missing_links(state.view, nodes):
         names = ", ".join(str(other.member) for other in unknown[:3])
@@ -96,15 +97,11 @@ def announce_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBu
             if node.member not in disagreeing:
                 disagreeing.add(node.member)
                 builder.symptom(node.member, f"it agrees about the slots of {primary.member}")
-            if (
-                node is not primary
-                and primary.slots
-                and not state.conflicts
-                # During a migration, ownership changes faster than it could be announced.
-                and not builder.slots_to_migrate
-                and knows(node, primary)
-                and knows(primary, node)
-            ):
+            if node is primary or not primary.slots:
+                continue
+            # During a migration, ownership changes faster than it could be announced.
+            is_ownership_stable = not state.conflicts and not builder.slots_to_migrate
+            if is_ownership_stable and knows(node, primary) and knows(primary, node):
                 builder.add(Announce(primary.member, node.member))
     return not disagreeing
 

@@ -173,11 +173,9 @@ class _ClusterReconciler(Reconciler[View, Action]):
         if migrated := self._migration.line():
             return f"{migrated}; {self.summarize(view)}"
         recently_unknown = [member for member, node in view.nodes.items() if node.recently_unknown]
-        return (
-            f"{self.summarize(view)}; {Wait(min(recently_unknown), WAIT_FOR_BAN_EXPIRY).describe()}"
-            if recently_unknown
-            else ""
-        )
+        if recently_unknown:
+            return f"{self.summarize(view)}; {Wait(min(recently_unknown), WAIT_FOR_BAN_EXPIRY).describe()}"
+        return ""
 
     def _are_on_target(self, slots: SlotSet, view: View) -> bool:
         """Return whether the slots are on their target shards. A plan may lack migrations for other reasons."""
@@ -194,7 +192,8 @@ def _migration_error(source: NodeView, job: Job, view: View) -> errors.ReplyErro
     """Return the error of a failed migration with both nodes' messages, because often only the target has the cause."""
     messages = [job.message]
     target = view.nodes.get(view.member_of_id.get(job.other_id, Member(-1, -1)))
-    messages += [other.message for other in target.jobs if other.name == job.name] if target is not None else []
+    if target is not None:
+        messages += [other.message for other in target.jobs if other.name == job.name]
     cause = "; ".join(dict.fromkeys(message.rstrip(".") for message in messages if message)) or "it was canceled"
     return errors.ReplyError(
         f"the migration of {format_slots(job.slots)} failed", where=describe_endpoint(source.endpoint), cause=cause

@@ -82,7 +82,8 @@ def find_stale_nodes(spec: Spec, view: View) -> tuple[StaleNode, ...]:
     stale_ids = view.entries.keys() - view.member_of_id.keys()
     for member, node in view.nodes.items():
         for node_id in node.peers.keys() & stale_ids:
-            if not (peer := node.peers[node_id]).handshake:
+            peer = node.peers[node_id]
+            if not peer.handshake:
                 entries[node_id][member] = peer
     return tuple(_classify(spec, view, node_id, entries[node_id]) for node_id in sorted(entries))
 

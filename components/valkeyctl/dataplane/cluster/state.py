@@ -35,12 +35,11 @@ class ClusterState:
     def draining(self) -> tuple[int, ...]:
         """Return the leaving shards that still own slots or take part in a migration."""
         owning = {member.shard for member in self.owned} | set(self.shard_of_stale.values())
-        moving = {
-            member.shard
-            for member, node in self.view.nodes.items()
-            if (node.role is Role.PRIMARY and (node.is_migrating_slots or node.migrating or node.importing))
-            or self.has_first_keys(node)
-        }
+        moving: set[int] = set()
+        for member, node in self.view.nodes.items():
+            has_migration = node.is_migrating_slots or node.migrating or node.importing
+            if (node.role is Role.PRIMARY and has_migration) or self.has_first_keys(node):
+                moving.add(member.shard)
         return tuple(shard for shard in self.spec.leaving_shards if shard in owning or shard in moving)
 
     def has_first_keys(self, node: NodeView) -> bool:
@@ -151,10 +150,15 @@ class ClusterState:
                 newer = newer | job.slots
                 if job.state is JobState.FAILED:
                     continue
-                source_id, target_id = (node.node_id, job.other_id) if job.is_source else (job.other_id, node.node_id)
+                source_id = node.node_id if job.is_source else job.other_id
+                target_id = job.other_id if job.is_source else node.node_id
                 target = self.view.member_of_id.get(target_id)
-                source_entry = self.view.nodes[target].peers.get(source_id) if target is not None else None
-                if target is not None and source_entry is not None and (slots := (last & source_entry.slots) - claimed):
+                if target is None:
+                    continue
+                source_entry = self.view.nodes[target].peers.get(source_id)
+                if source_entry is None:
+                    continue
+                if slots := (last & source_entry.slots) - claimed:
                     in_handoff[target] = in_handoff.get(target, EMPTY) | slots
         return in_handoff
 

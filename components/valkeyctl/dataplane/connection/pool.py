@@ -330,7 +330,8 @@ class MemberTracker(Generic[NodeT]):
     def observe(self) -> Mapping[Member, NodeT | Unreachable | Absent]:
         """Observe all members once and set `for_s` on the missing ones. Raises what `discovery` raises."""
         now = time.monotonic()
-        if now - self._discovered_at >= (DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S):
+        ttl_s = DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S
+        if now - self._discovered_at >= ttl_s:
             self.endpoints = self.discovery()
             self._discovered_at = now
         skipped = {

@@ -144,7 +144,8 @@ def _handshake(certificates: Certificates, flags: ssl.VerifyFlags) -> dict[str, 
     client, server = (context_of(certificates, access) for access in (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
     for access in (client, server):
         load_pair(access, certificates.certificate, certificates.key)
-    client.check_hostname, server.verify_mode = False, ssl.CERT_REQUIRED
+    client.check_hostname = False
+    server.verify_mode = ssl.CERT_REQUIRED
     client.verify_flags |= flags
     to_server = ssl.MemoryBIO()
     to_client = ssl.MemoryBIO()
@@ -215,5 +216,7 @@ def _der_values(der: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _der_time(tag: int, value: bytes) -> float:
-    century = "" if tag != _UTC_TIME_TAG else "20" if value < b"50" else "19"
+    century = ""
+    if tag == _UTC_TIME_TAG:
+        century = "20" if value < b"50" else "19"
     return datetime.strptime(century + value.decode(), "%Y%m%d%H%M%S%z").timestamp()

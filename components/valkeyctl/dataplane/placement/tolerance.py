@@ -63,7 +63,8 @@ def fault_tolerance(
     placement: Placement, voters: Collection[Member] = (), quorum: int = 0, min_replicas: int = 0
 ) -> Condition:
     """Return `FaultTolerant`, given a cluster's primaries, the Sentinels' `quorum` and `minReplicasToWrite`, if any."""
-    if len(nodes := set(placement.nodes.values())) == 1:
+    nodes = set(placement.nodes.values())
+    if len(nodes) == 1:
         return Condition(FAULT_TOLERANT, Status.FALSE, Risk.SINGLE_NODE.value, f"node {min(nodes)} has all Pods")
     if risks := list(_risks(placement, voters, quorum, min_replicas)):
         return Condition(FAULT_TOLERANT, Status.FALSE, risks[0][0].value, join_truncated(text for _, text in risks))

@@ -96,7 +96,8 @@ def format_migration(all_slots: SlotSet, left: SlotSet, weight: SlotSizes | None
     """Format migration progress: migrated and total slots, bytes if known, and the estimated time left."""
     done = len(all_slots) - len(left)
     parts = [f"{done} of {len(all_slots)} slots migrated"]
-    total, remaining = (weight.size_of(all_slots), weight.size_of(left)) if weight is not None else (0.0, 0.0)
+    total = weight.size_of(all_slots) if weight is not None else 0.0
+    remaining = weight.size_of(left) if weight is not None else 0.0
     is_large = total >= MB
     if is_large:
         parts.append(format_bytes(total - remaining, of=total))

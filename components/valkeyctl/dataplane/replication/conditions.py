@@ -61,16 +61,21 @@ def report(spec: ReplicationSpec, view: ReplicationView) -> GroupReport:
     state = ReplicationState(spec, view)
     planned = plan(spec, view)
     primary = decide_primary(state).primary
+    phase = _phase(state, planned, primary)
+    conditions = [
+        ready_condition(planned),
+        members_present({member: outcome for member, outcome in view.missing.items() if member in spec.members}),
+        _source_linked(spec, primary) if spec.has_source else _one_primary(state, primary),
+    ]
+    if not spec.awaits_promotion:
+        conditions.append(_replicas_in_sync(state, primary))
+    if not spec.has_source:
+        conditions.extend(_writes_refused(primary))
+    if spec.persistent:
+        conditions.append(disks_written(state.nodes.values()))
     return GroupReport(
-        phase=_phase(state, planned, primary),
-        conditions=(
-            ready_condition(planned),
-            members_present({member: outcome for member, outcome in view.missing.items() if member in spec.members}),
-            _source_linked(spec, primary) if spec.has_source else _one_primary(state, primary),
-            *(() if spec.awaits_promotion else (_replicas_in_sync(state, primary),)),
-            *(() if spec.has_source else _writes_refused(primary)),
-            *((disks_written(state.nodes.values()),) if spec.persistent else ()),
-        ),
+        phase=phase,
+        conditions=tuple(conditions),
         primary=primary.endpoint.pod if primary else "",
         server_version=", ".join(sorted({node.version for node in view.nodes.values()})),
     )
@@ -155,10 +160,11 @@ def combine_reports(
         endpoints: The condition of the EndpointSlices, or None if they were not checked.
         formed: The group has been Ready before, so an unhealthy part means Degraded rather than Initializing.
     """
-    others: tuple[Condition, ...] = (
-        *(sentinels.conditions if sentinels else ()),
-        *((endpoints,) if endpoints else ()),
-    )
+    others: list[Condition] = []
+    if sentinels:
+        others.extend(sentinels.conditions)
+    if endpoints:
+        others.append(endpoints)
     ready, *rest = servers.conditions
     # No step can fix a full disk, so the servers' phase, which follows the plan, does not reflect it.
     disks = [condition for condition in rest if condition.type == PERSISTENCE_HEALTHY]

@@ -141,7 +141,9 @@ def _surviving_primary(state: ReplicationState, claimants: Sequence[ServerView])
 
 
 def _contains(state: ReplicationState, one: ServerView, other: ServerView) -> bool:
-    return one is other or (one.has_offset and other.has_offset and state.lineage.contains(one.history, other.history))
+    if one is other:
+        return True
+    return one.has_offset and other.has_offset and state.lineage.contains(one.history, other.history)
 
 
 def _tier(state: ReplicationState, node: ServerView, old_primary: ServerView | None) -> Tier:
@@ -231,7 +233,12 @@ def _promotion_blockers(state: ReplicationState, candidate: ServerView) -> tuple
         )
     has_most = candidate.was_linked or state.restarted_from_aof(candidate)
     certain = has_most or state.spec.accept_data_loss or not state.spec.formed
-    others = () if has_most else state.loading if certain else state.may_hold_data
+    if has_most:
+        others = ()
+    elif certain:
+        others = state.loading
+    else:
+        others = state.may_hold_data
     reason = "it responds or times out" if certain else "it responds, because it may have newer data"
     return _await_missing(state, {*state.awaited, *others}, reason), None
 
@@ -259,7 +266,8 @@ def _bootstrap(state: ReplicationState) -> PrimaryChoice:
     if spec.formed and not spec.accept_data_loss:
         blocking |= set(state.may_hold_data)
     waits = _await_missing(state, blocking, "it responds, because it may have data")
-    if not waits and spec.formed and spec.persistent and not spec.empty and not spec.accept_data_loss:
+    had_stored_data = spec.formed and spec.persistent and not spec.empty
+    if not waits and had_stored_data and not spec.accept_data_loss:
         return PrimaryChoice(
             problem=Blocked(
                 "all data is lost: the instance was Ready before, but every volume is now empty",

@@ -189,7 +189,8 @@ def update_settings(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Set the credentials, parameters and quorum that need it, on all Sentinels at once. Monitoring continues."""
     for member, monitored in state.monitoring.items():
         is_running = any(state.is_at(monitored.address, server) for server in state.servers.values())
-        if is_running and state.spec.authenticated and (not monitored.is_reachable or state.rejected_by(member)):
+        needs_password = is_running and state.spec.authenticated
+        if needs_password and (not monitored.is_reachable or state.rejected_by(member)):
             builder.add(SetAuth(member, state.spec.name))
         elif state.spec.authenticated and state.misdirected(member):
             builder.add(Reconnect(member, state.spec.name))

@@ -58,9 +58,8 @@ def set_info_period(state: SentinelState, builder: PlanBuilder[Action], *, fast:
     """
     if any(isinstance(step, SentinelFailover | FollowPrimary) for step in builder.actions):
         return
-    before, after = (
-        (DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS) if fast else (FAST_INFO_PERIOD_MS, DEFAULT_INFO_PERIOD_MS)
-    )
+    before = DEFAULT_INFO_PERIOD_MS if fast else FAST_INFO_PERIOD_MS
+    after = FAST_INFO_PERIOD_MS if fast else DEFAULT_INFO_PERIOD_MS
     for member in state.agreeing:
         if state.sentinels[member].info_period_ms == before:
             builder.add(SetInfoPeriod(member, after))

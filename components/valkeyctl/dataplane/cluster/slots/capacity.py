@@ -62,7 +62,12 @@ class OverfullShard:
     @classmethod
     def of(cls, shard: int, needed: float, expiring: float, limit: int, policy: str) -> OverfullShard:
         """Create the record of a shard in which keys with a TTL take `expiring` of the `needed` bytes."""
-        evictable = needed if policy.startswith("allkeys-") else expiring if policy.startswith("volatile-") else 0.0
+        if policy.startswith("allkeys-"):
+            evictable = needed
+        elif policy.startswith("volatile-"):
+            evictable = expiring
+        else:
+            evictable = 0.0
         return cls(shard, needed, limit, needed - evictable, policy)
 
     @property
@@ -103,7 +108,7 @@ def _over_limit(
     result: list[OverfullShard] = []
     for shard in range(state.spec.shards):
         primary = primaries.get(shard)
-        memory = (primary.memory if primary is not None else None) or _UNKNOWN
+        memory = primary.memory if primary is not None and primary.memory else _UNKNOWN
         desired = settings.get(shard, {})
         limit = int(desired.get(MAXMEMORY, memory.limit))
         policy = desired.get(MAXMEMORY_POLICY, memory.policy) or DEFAULT_POLICY
@@ -231,11 +236,8 @@ class CapacityCheck:
         crowded_shards = overfull_shards(state, keys, {})
         pending = self._pending_setting(state)
         # If the slots fit with both the live and the desired settings, do not wait: those may need new Pods.
-        if (
-            pending is not None
-            and now < self._until
-            and (crowded_shards or overfull_shards(state, keys, self.settings))
-        ):
+        may_wait = now < self._until
+        if pending is not None and may_wait and (crowded_shards or overfull_shards(state, keys, self.settings)):
             return _without_moves(next_plan, pending)
         blocked = capacity_blocked(crowded_shards)
         if blocked is not None:

@@ -206,7 +206,8 @@ def needs_of(key: LargeKey, source: Server, targets: Sequence[Server], *, by_key
             evicts = target.info["maxmemory_policy"].startswith("allkeys-")
             directives[MAXMEMORY] = key.slot_size + (0 if evicts else int(target.info["used_memory"]))
         copies = TARGET_COPIES + AOF_COPIES * int(target.info["aof_enabled"])
-        copies += RETAINED_COPIES if target.retains_buffers and not by_keys else 0
+        if target.retains_buffers and not by_keys:
+            copies += RETAINED_COPIES
         needs.append(Need(target, target.resident + key.slot_size + copies * size, directives))
     return needs
 
@@ -306,7 +307,8 @@ class LargeKeyCheck:
         for move in moves:
             if move.first and (move.member, move.to) not in going and any(to == move.to for _, to in going):
                 builder.add(_only(move, EMPTY))
-        builder.problems += [planned.blocked] if planned.blocked else []
+        if planned.blocked:
+            builder.problems.append(planned.blocked)
         return builder.plan()
 
     def forget(self, steps: Iterable[Action]) -> None:
@@ -428,7 +430,8 @@ class LargeKeyCheck:
                     self._valid_until[slot] = until + MEASUREMENT_MAX_AGE_S
                     self._large.pop(slot, None)
                 elif len(part) == 1:
-                    self._valid_until[slot], self._large[slot] = until, found[slot]
+                    self._valid_until[slot] = until
+                    self._large[slot] = found[slot]
                 else:
                     pending.append(SlotSet.of([slot]))
 

@@ -105,12 +105,12 @@ class _MigrationPass:
         # Prefer sources that have functions: restoring an empty dump clears the target.
         for move in sorted(lacking, key=lambda move: dumps.get(move.member, [[]])[0] == []):
             dump = dumps.get(move.member)
-            if (
-                dump
-                and isinstance(dump[1], bytes)
-                and (dump[0] or (libraries[move.to] != [[]] and move.to not in uncertain_targets))
-            ):
-                wanted.setdefault(move.to, (move, dump[1]))
+            if not dump:
+                continue
+            source_libraries, payload = dump
+            must_clear_target = libraries[move.to] != [[]] and move.to not in uncertain_targets
+            if isinstance(payload, bytes) and (source_libraries or must_clear_target):
+                wanted.setdefault(move.to, (move, payload))
         restored = self._execute(
             {to: move for to, (move, _) in wanted.items()},
             lambda to: [("FUNCTION", "RESTORE", wanted[to][1], "FLUSH")],

@@ -78,7 +78,9 @@ def _to_finish_first(state: ClusterState, owner: NodeView, to: NodeView, slots: 
     has_outgoing = (
         by_keys and state.spec.allow_migration and state.owned.get(to.member, SlotSet()) - state.target[to.member.shard]
     )
-    return SlotSet.of(slot for slot in slots if not left[slot]) or (SlotSet() if has_outgoing else slots)
+    if drained := SlotSet.of(slot for slot in slots if not left[slot]):
+        return drained
+    return SlotSet() if has_outgoing else slots
 
 
 @dataclass
