@@ -135,8 +135,14 @@ class CredentialWriter:
         """
         if self.desired.paused:
             return True
-        user, acls = (spec.user, self._servers) if key == PASSWORD_KEY else (DEFAULT, self._sentinels)
-        with_old, with_new = (sum((user, password_hash(password)) in acl for acl in acls) for password in (old, new))
+        if key == PASSWORD_KEY:
+            user = spec.user
+            acls = self._servers
+        else:
+            user = DEFAULT
+            acls = self._sentinels
+        with_old = sum((user, password_hash(old)) in acl for acl in acls)
+        with_new = sum((user, password_hash(new)) in acl for acl in acls)
         return bool(acls) and with_new >= with_old
 
     @cached_property

@@ -222,7 +222,8 @@ def enable_owners(api: Api, namespace: str, instance: str) -> bool:
 
     Idempotent. No agent of 0.2 may remain: it would replace the address in a slice, but keep the owner.
     """
-    if not (current := read_endpoints(api, namespace, instance)).uses_owners:
+    current = read_endpoints(api, namespace, instance)
+    if not current.uses_owners:
         _record_primary(api, current, current.last_primary)
     return not current.uses_owners
 

@@ -172,7 +172,8 @@ class Api:
         field manager has changed one of the fields.
         """
         url = f"{path}?fieldManager={quote(manager, safe='')}"
-        body = self._completed(body) if manager == MANAGER else body
+        if manager == MANAGER:
+            body = self._completed(body)
         return self._send("PATCH", url, body, "application/apply-patch+yaml")
 
     def delete(self, path: str, *, uid: str | None = None, orphan: bool = False) -> bool:
@@ -316,8 +317,9 @@ def _unreachable(
     target: ApiTarget, error: urllib3.exceptions.HTTPError, timeout: urllib3.Timeout
 ) -> ApiUnreachableError:
     """Translate the transport error of a request that was sent with `timeout`."""
+    proxy = proxy_of(target)
     # The URL of the proxy may contain a password, so only its address is shown.
-    route = f", through the proxy {urlsplit(proxy).netloc.rpartition('@')[2]}" if (proxy := proxy_of(target)) else ""
+    route = f", through the proxy {urlsplit(proxy).netloc.rpartition('@')[2]}" if proxy else ""
     server = f"the API server at {target.server} ({target.origin}{route})"
     in_pod = _POD_NETWORK_REMEDY if target.in_pod else ""
     if isinstance(error, urllib3.exceptions.SSLError):
@@ -328,7 +330,9 @@ def _unreachable(
     if isinstance(error, urllib3.exceptions.TimeoutError) and not refused:
         # urllib3 reports a timeout of the TLS handshake as a read timeout. Only its message has the value that applied.
         stated = re.search(r"timeout=(\d+(\.\d+)?)", str(error))
-        timeout_s = timeout.total or (float(stated[1]) if stated else timeout.read_timeout)
+        timeout_s = timeout.total
+        if not timeout_s:
+            timeout_s = float(stated[1]) if stated else timeout.read_timeout
         return ApiUnreachableError(
             f"{server} did not respond within {timeout_s:g} s",
             remedy=in_pod or "Check that the cluster is running and reachable from here (VPN, firewall, proxy).",

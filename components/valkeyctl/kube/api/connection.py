@@ -44,7 +44,8 @@ class ApiConnection:
         """Return the connection pool. Creates a new one if the client certificate has changed."""
         with self._lock:
             if self._pool is None or self._certificate != credential.cert_pem:
-                self._pool, self._certificate = _pool(self._target, credential), credential.cert_pem
+                self._pool = _pool(self._target, credential)
+                self._certificate = credential.cert_pem
             return self._pool
 
     def open_socket(self, credential: Credential, timeout_s: float, options: Iterable[object]) -> socket.socket:
@@ -185,7 +186,8 @@ def _pool(target: ApiTarget, credential: Credential) -> urllib3.PoolManager:
         return SOCKSProxyManager(url._replace(scheme="socks5h").geturl(), username, password, **settings)
     if url.scheme == "https":
         # The proxy gets no client certificate, and may have its own from the cluster's CA or one of the system's.
-        settings["proxy_ssl_context"] = context = _tls_context(target, Credential())
+        context = _tls_context(target, Credential())
+        settings["proxy_ssl_context"] = context
         context.load_default_certs()
     headers = urllib3.make_headers(proxy_basic_auth=f"{username}:{password}") if username else None
     return urllib3.ProxyManager(proxy, proxy_headers=headers, **settings)

@@ -364,7 +364,8 @@ class _LeaseObserver:
         now = time.monotonic()
         if lease["metadata"].get("resourceVersion") != self._version:
             self._version = lease["metadata"].get("resourceVersion")
-            self._changed_at, self._renewals = now, self._renewals + 1
+            self._changed_at = now
+            self._renewals += 1
         duration_s = float(spec.get("leaseDurationSeconds") or self._timing.duration_s)
         return now - self._changed_at >= min(duration_s, _MAX_TRUSTED_DURATION_S)
 

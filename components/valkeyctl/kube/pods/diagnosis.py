@@ -175,16 +175,24 @@ def mark_served_data(states: Iterable[PodState], outcomes: Iterable[object]) -> 
     primaries = {
         one.member.shard: one.endpoint.pod
         for one in outcomes
-        if isinstance(one, NodeView | ServerView)
-        and one.role is Role.PRIMARY
-        and (one.slots and one.state_ok if isinstance(one, NodeView) else one.keys)
+        if isinstance(one, NodeView | ServerView) and _is_working_primary(one)
     }
-    return [
-        replace(state, data_on=primary)
-        if not _is_sentinel(state) and (primary := primaries.get(state.member.shard, state.pod)) != state.pod
-        else state
-        for state in states
-    ]
+    marked: list[PodState] = []
+    for state in states:
+        primary = None if _is_sentinel(state) else primaries.get(state.member.shard)
+        if primary is None or primary == state.pod:
+            marked.append(state)
+        else:
+            marked.append(replace(state, data_on=primary))
+    return marked
+
+
+def _is_working_primary(server: NodeView | ServerView) -> bool:
+    if server.role is not Role.PRIMARY:
+        return False
+    if isinstance(server, NodeView):
+        return bool(server.slots and server.state_ok)
+    return bool(server.keys)
 
 
 def suggest_fixes(states: Sequence[PodState]) -> list[str]:
@@ -202,7 +210,7 @@ def suggest_fixes(states: Sequence[PodState]) -> list[str]:
 def as_remedy(fixes: Sequence[str]) -> str:
     """Join suggested fixes into a sentence for the remedy of an error. Returns "" if there are none."""
     text = "; ".join(fixes)
-    return text and f"{text[0].upper()}{text[1:]}."
+    return f"{text[0].upper()}{text[1:]}." if text else ""
 
 
 def _pending_without_reason(state: PodState) -> bool:
@@ -382,7 +390,8 @@ def _scheduling_advice(state: PodState) -> Iterator[str]:
     if violates_rule:
         scope = "the Sentinels' " if _is_sentinel(state) else ""
         yield f"add a node that satisfies {scope}`scheduling`, or relax it, e.g. change a Required spread to Preferred"
-    if not (lacks_volume or is_elsewhere or violates_rule) or "Insufficient" in state.message:
+    is_explained = lacks_volume or is_elsewhere or violates_rule
+    if not is_explained or "Insufficient" in state.message:
         yield "add node capacity, or lower `resources`"
 
 

@@ -197,7 +197,9 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
     member = member_of(pod, instance)
     address = (pod.get("status") or {}).get("podIP")
     leaving = terminating(pod)
-    if member is None or not address or (leaving and not _still_serving(pod)):
+    if member is None or not address:
+        return None
+    if leaving and not _still_serving(pod):
         return None
     return Endpoint(
         member=member,
@@ -344,7 +346,8 @@ class NamedMemberDiscovery(MemberDiscovery):
         if self._forbidden and len(self.forbidden_members) == len(self.members):
             raise next(iter(self._forbidden.values()))
         for member, pod in zip(members, found, strict=True):
-            self._pods[member], self._read_at[member] = pod, self._now()
+            self._pods[member] = pod
+            self._read_at[member] = self._now()
             if pod is None or self._endpoint(pod) is None:
                 self._addressed.discard(member)
             else:

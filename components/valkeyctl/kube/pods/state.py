@@ -326,7 +326,9 @@ def mark_lost_nodes(states: Iterable[PodState], nodes: Iterable[Object]) -> list
             name = name_of(node)
             since = ready.get("lastTransitionTime")
             message = _one_line(ready.get("message")).rstrip(".")
-            lost[name] = f"node {name} is NotReady{f' since {since}' if since else ''}{message and f': {message}'}"
+            when = f" since {since}" if since else ""
+            cause = f": {message}" if message else ""
+            lost[name] = f"node {name} is NotReady{when}{cause}"
     return [
         replace(state, reason=NODE_LOST, message=lost[state.node], container="", image="", recent_oom_kill="")
         if state.node in lost
@@ -471,14 +473,15 @@ def _failed_start(container: Object) -> _PodProblem | None:
     last: Object = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
     if container.get("name") != SERVER_CONTAINER or ("running" in state and not held):
         return None
-    if error := next(filter(_LOAD_ERROR.search, str(last.get("message") or "").splitlines()), ""):
+    log_lines = str(last.get("message") or "").splitlines()
+    if error := next(filter(_LOAD_ERROR.search, log_lines), ""):
         # The server's own advice is cut off, because `valkey-check-aof` 9.1 fails on the manifest.
         message = _LOG_PREFIX.sub("", error).partition(": make a backup")[0]
         return _PodProblem(DATA_DAMAGED, _one_line(message), SERVER_CONTAINER)
+    if not held:
+        return None
     out_of_memory = last.get("reason") == OUT_OF_MEMORY
-    return (
-        _PodProblem(START_HELD, _describe_exit(last), SERVER_CONTAINER, out_of_memory=out_of_memory) if held else None
-    )
+    return _PodProblem(START_HELD, _describe_exit(last), SERVER_CONTAINER, out_of_memory=out_of_memory)
 
 
 def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[_PodProblem]:

@@ -108,7 +108,11 @@ def retain_volume(api: Api, claim: Claim, *, dry_run: bool = False) -> None:
 def is_same_template(first: Storage, second: Storage, *, size: bool) -> bool:
     """Return whether neither has a volume, or both have the same StorageClass and, with `size`, the same size."""
     same_kind = (bool(first.size), first.storage_class) == (bool(second.size), second.storage_class)
-    return same_kind and not (size and first.size and quantity(first.size) != quantity(second.size))
+    if not same_kind:
+        return False
+    if size and first.size:
+        return quantity(first.size) == quantity(second.size)
+    return True
 
 
 def set_claim_template(api: Api, namespace: str, name: str, storage: Storage) -> None:

@@ -52,12 +52,12 @@ class BootstrapRecord:
 
     def with_progress(self, report: BootstrapRecord | None) -> BootstrapRecord:
         """Return the record with the Job's `report`, which is untrusted: it can only advance an unfinished request."""
-        if (
-            report is None
-            or (report.origin, report.token) != (self.origin, self.token)
-            or report.state not in (BootstrapState.STARTED, BootstrapState.VERIFIED)
-            or not (self.is_preparing or self.state is BootstrapState.STARTED)
-        ):
+        if report is None:
+            return self
+        is_same_request = (report.origin, report.token) == (self.origin, self.token)
+        is_progress = report.state in (BootstrapState.STARTED, BootstrapState.VERIFIED)
+        is_unfinished = self.is_preparing or self.state is BootstrapState.STARTED
+        if not (is_same_request and is_progress and is_unfinished):
             return self
         backup = self.backup or report.backup
         return replace(self, state=report.state, backup=backup, keys=report.keys, warnings=report.warnings)

@@ -46,5 +46,8 @@ def write_lockout(api: Api, namespace: str, instance: str, *, locked: bool, disc
 
     `discardable` permits the bootstrap Job to discard all data, until the next call.
     """
-    data = {LOCKOUT_KEY: "true" if locked else "false", _DISCARD_KEY: "true" if discardable else None}
+    data = {
+        LOCKOUT_KEY: "true" if locked else "false",
+        _DISCARD_KEY: "true" if discardable else None,
+    }
     api.merge(desired_state_path(namespace, instance), {"data": data})

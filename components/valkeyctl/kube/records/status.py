@@ -231,7 +231,8 @@ class InstanceStatus:
         """
         restart = self.empty_restart
         last = self.last_backup
-        if restart is None or restart.name != (last.name if last else ""):
+        last_name = last.name if last else ""
+        if restart is None or restart.name != last_name:
             return ""
         problem = f"DATA LOSS: a primary restarted empty at {restart.time}."
         if last is None:
@@ -473,6 +474,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
     if reported := (jobs or {}).get("data") or {}:
         data = data | {key: reported[key] for key in _BACKUP_KEYS if key in reported}
     bootstrap = _load(data, "bootstrap", BootstrapRecord)
+    shards = data.get("shards") or ""
     return InstanceStatus(
         phase=data.get("phase", ""),
         conditions=_load(data, "conditions", tuple[Condition, ...]) or (),
@@ -488,7 +490,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         destroying=data.get("destroying") == "true",
         switchover_id=data.get("handedOver", ""),
         empty=data.get("empty") == "true",
-        shards=int(shards) if (shards := data.get("shards") or "").isdecimal() else 0,
+        shards=int(shards) if shards.isdecimal() else 0,
         desired=_load(data, "declared", DesiredState),
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
