@@ -70,13 +70,15 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         status = read_status(api, ref.namespace, ref.instance)
         formed = query.formed and not (status and status.original)
         query = replace(query, formed=formed or bool(status and status.formed))
-        published, config_map = False, api.find(desired_state_path(ref.namespace, ref.instance))
+        config_map = api.find(desired_state_path(ref.namespace, ref.instance))
+        published = False
         with suppress(DesiredStateError):
             current = None if config_map is None else parse_desired_state(config_map, ref.instance)
             release = release_after_update(current.release if current else "", paused=topology.desired.paused)
             published = current == replace(topology.desired.published(formed=query.formed), release=release)
         # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
-        published &= topology.desired.paused or not parse_lockout(config_map)
+        if not topology.desired.paused and parse_lockout(config_map):
+            published = False
         observation = (
             _compare_paused(topology, api) if topology.desired.paused else _compare_running(topology, status, query)
         )
@@ -87,7 +89,8 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
     if status is not None and status.incomplete_bootstrap and observation.outputs.get("phase") == Phase.READY:
         outputs = {**observation.outputs, "phase": str(Phase.INITIALIZING)}
         observation = replace(observation, up_to_date=False, outputs=outputs)
-    if status and status.incomplete_bootstrap and not (topology.desired.bootstrap or topology.desired.paused):
+    withdraws_bootstrap = not topology.desired.bootstrap and not topology.desired.paused
+    if status and status.incomplete_bootstrap and withdraws_bootstrap:
         # Unlike the steps, these lines are also shown with a changed spec, which `allowDataLoss` is.
         lines = (*observation.promotion.splitlines(), describe_withdrawal(status.incomplete_bootstrap))
         observation = replace(observation, promotion="\n".join(lines))

@@ -210,7 +210,9 @@ def _observe_until_synced(
     observed = None
     poll = Poll("the replicas to catch up", timeout_s, _SYNC_POLL_S, operation)
     for _ in poll:
-        if not (pending := (observed := instance.observe()).pending(members, exactly=exactly)):
+        observed = instance.observe()
+        pending = observed.pending(members, exactly=exactly)
+        if not pending:
             break
         poll.description = f"the members to be in sync; {pending[0]}"
         poll.interval_s = min(2 * poll.interval_s, _MAX_SYNC_POLL_S)  # Each observation connects to every member.
@@ -346,11 +348,11 @@ class SyncState:
         shards = decide_shards(state)
         owners = {shard.index: owner for shard in shards if (owner := owner_of(state, shard))}
         silent = [shard.index for shard in shards if shard.index not in owners and not owns_nothing(state, shard)]
-        lag = {
-            member: lag_bytes(node, owner)
-            for member, node in view.nodes.items()
-            if (owner := owners.get(member.shard)) and (node is owner or in_sync(node, owner))
-        }
+        lag: dict[Member, int] = {}
+        for member, node in view.nodes.items():
+            owner = owners.get(member.shard)
+            if owner and (node is owner or in_sync(node, owner)):
+                lag[member] = lag_bytes(node, owner)
         return cls(view, {shard: owner.member for shard, owner in owners.items()}, silent, lag)
 
     @classmethod

@@ -78,6 +78,7 @@ CONNECTION_KEYS = ("context", "kubeconfig", "transport")
 
 def instance_ref_of(props: Props) -> InstanceRef:
     """Return the instance location from a resource's properties."""
+    added_metadata = props.get("added_metadata")
     return InstanceRef(
         namespace=str(props.get("namespace") or ""),
         instance=str(props.get("instance") or ""),
@@ -87,7 +88,7 @@ def instance_ref_of(props: Props) -> InstanceRef:
         transport=str(props.get("transport") or "portForward"),
         port=int(props.get("port") or CLIENT_PORT),
         credentials=props.get("credentials"),
-        added_metadata=None if is_unknown(added := props.get("added_metadata")) else added,
+        added_metadata=None if is_unknown(added_metadata) else added_metadata,
     )
 
 

@@ -93,7 +93,8 @@ def kube_client(ref: InstanceRef, *, retry_s: float = 0.0) -> Api:
     seconds for which requests are retried while the API server is unavailable.
     """
     api = _connected(ref.kubeconfig, ref.context)
-    api = api.with_metadata(ref.added_metadata) if ref.added_metadata else api
+    if ref.added_metadata:
+        api = api.with_metadata(ref.added_metadata)
     return api.with_retries(retry_s) if retry_s else api
 
 

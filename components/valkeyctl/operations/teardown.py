@@ -167,12 +167,10 @@ def leave_previous_sentinels(
     steps: list[CompletedStep] = []
     # Clear the new set first. If that fails, the previous set still monitors the group.
     last = previous.desired if previous else None
-    if (
-        last is not None
-        and new is not None
-        and (not new.is_same_set(recorded) or _changes_addresses(desired, last, api))
-    ):
-        steps += _remove_from_sentinels(new, desired, api, credentials, require_all=True)
+    if last is not None and new is not None:
+        may_be_stale = not new.is_same_set(recorded) or _changes_addresses(desired, last, api)
+        if may_be_stale:
+            steps += _remove_from_sentinels(new, desired, api, credentials, require_all=True)
     for config in former:
         steps += _remove_from_sentinels(config, desired, api, credentials)
     return steps

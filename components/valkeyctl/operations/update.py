@@ -322,7 +322,8 @@ def _try_new_release(recorded: str, updater: AnyUpdater, context: UpdateContext)
 def _report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: ProgressReporter) -> ValkeyctlError:
     """Record the failure in the status, and return the error to show to the user."""
     pods = updater.watch.read_pods(updater.session.spec.all_members)
-    if isinstance(view := getattr(error, "view", None), View | ReplicationView):
+    view = getattr(error, "view", None)
+    if isinstance(view, View | ReplicationView):
         pods = mark_served_data(pods, view.outcomes.values())
         # The planner knows only that these members are missing, and its remedy may discard their data.
         fixes = [*repair_advice(pods), *overload_advice(updater.session.ref.namespace, view.missing.values())]
@@ -438,7 +439,8 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
     backups = _earlier_backups(desired, api, engine) if location else {}
     if spec is None:
         outcome = "start empty"
-        is_loss = bool(backups or (is_lost and (location or desired.persistent or desired.bootstrapped)))
+        expects_data = location or desired.persistent or desired.bootstrapped
+        is_loss = bool(backups or (is_lost and expects_data))
     else:
         outcome = f"be filled from {spec.origin}"
         is_loss = bool(backups) and list(backups)[-1] != spec.backup
@@ -475,6 +477,7 @@ def _earlier_backups(desired: AssignmentInputs, api: Api, engine: Engine) -> dic
 
 def _describe_backups(backups: Mapping[str, str], location: str) -> str:
     if not backups:
-        return "its Pods and volumes are gone" + (location and f", and {location} has no backup of it")
+        no_backup = f", and {location} has no backup of it" if location else ""
+        return f"its Pods and volumes are gone{no_backup}"
     newest = ", ".join(f"{name} ({backups[name]})" for name in reversed(list(backups)[-_MAX_LISTED_BACKUPS:]))
     return f"its newest backups in {location} are {newest}"

@@ -126,7 +126,11 @@ def data_loss_blocker(plan: Callable[[bool], Plan[Any]]) -> Blocked | None:
 
 
 def _blocker(plan: Plan[Any]) -> Blocked | None:
-    return None if isinstance(plan, Done) else plan if isinstance(plan, Blocked) else plan.blocked
+    if isinstance(plan, Done):
+        return None
+    if isinstance(plan, Blocked):
+        return plan
+    return plan.blocked
 
 
 def health_outputs(phase: Phase, conditions: Sequence[Condition], server_version: str = "") -> dict[str, Any]:

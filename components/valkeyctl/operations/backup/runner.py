@@ -116,7 +116,8 @@ class _Run:
     def __post_init__(self) -> None:
         self._namespace: str = self.manifest["metadata"]["namespace"]
         self._name: str = self.manifest["metadata"]["name"]
-        self._progress, self._deadline = "", Deadline.after(self.stall_timeout_s)
+        self._progress = ""
+        self._deadline = Deadline.after(self.stall_timeout_s)
         self._is_reattaching = False
         self._blocked_since: float | None = None
         self._logs: dict[str, _RecordLog] = {}
@@ -217,7 +218,8 @@ class _Run:
 
     def _advance(self, message: str) -> None:
         if message != self._progress:
-            self._progress, self._deadline.at = message, time.monotonic() + self.stall_timeout_s
+            self._progress = message
+            self._deadline.at = time.monotonic() + self.stall_timeout_s
             self.operation.progress(message)
 
     def _stalled(self) -> JobStalledError:
@@ -254,7 +256,8 @@ class _RecordLog:
         try:
             for timestamp, text in self._lines(since):
                 record = parse_record(text)
-                self._read_until, self.last = timestamp, record or self.last
+                self._read_until = timestamp
+                self.last = record or self.last
                 # `sinceTime` has a resolution of one second, so lines repeat. The timestamps have a fixed width.
                 if record is not None and timestamp > since:
                     records.append(record)

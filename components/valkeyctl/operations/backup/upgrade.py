@@ -79,7 +79,9 @@ def pending_upgrade(api: Api, ref: InstanceRef, target: UpgradeTarget) -> Pendin
         return None
     # Pods can write the record of a bootstrap, but not the lockout.
     is_locked = read_lockout(api, ref.namespace, ref.instance) in (LockoutState.ACTIVE, LockoutState.DISCARDABLE)
-    if is_locked and (bootstrap := status.incomplete_bootstrap) and (not bootstrap.is_preparing or not status.finished):
+    bootstrap = status.incomplete_bootstrap
+    is_partial = bootstrap is not None and (not bootstrap.is_preparing or not status.finished)
+    if is_locked and is_partial:
         return None  # The data is only a partial copy, and its origin may need the newer version.
     identity = " ".join((target.image, *sorted(pod["metadata"]["uid"] for pod in pods)))
     running = frozenset(shard_of(name_of(one), ref.instance) or 0 for one in workloads if replicas_of(one))

@@ -127,7 +127,8 @@ def _routing_variables(forwarder: Forwarder, name: str, endpoint: str) -> dict[s
     """Return the variables that lead rclone through a port-forward if `endpoint`, in variable `name`, is a Service."""
     url = urlsplit(endpoint)
     is_https = url.scheme == "https"
-    address = Address(url.hostname or "", url.port or (443 if is_https else 80))
+    default_port = 443 if is_https else 80
+    address = Address(url.hostname or "", url.port or default_port)
     local = forwarder.route(address, as_proxy=is_https)
     if local == address:
         return {}

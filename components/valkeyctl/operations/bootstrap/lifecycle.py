@@ -171,8 +171,10 @@ class BootstrapPhase:
         require_consent(desired, planned, state)
         if has_consent and planned.state is BootstrapState.PENDING:
             backup = self._run_job("the check before the restore", "--check")["backup"]
-            self._write(planned := replace(planned, state=BootstrapState.CHECKED, backup=backup))
-            self.context.log(f"checked {f'backup {backup}' if backup else planned.origin}")
+            planned = replace(planned, state=BootstrapState.CHECKED, backup=backup)
+            self._write(planned)
+            origin = f"backup {backup}" if backup else planned.origin
+            self.context.log(f"checked {origin}")
         lockout.begin(discardable=is_resumed)
         if planned.was_serving:
             self.context.log("locked clients out")
@@ -180,7 +182,8 @@ class BootstrapPhase:
             if not has_consent:
                 lockout.require_empty()
             elif planned.is_preparing and desired.bootstrap is not None and desired.bootstrap.backup_first:
-                self._write(planned := replace(planned, safety_backup=self._back_up()))
+                planned = replace(planned, safety_backup=self._back_up())
+                self._write(planned)
             write_lockout(*self._scope, locked=True, discardable=True)
         result = self._run_job("the bootstrap")
         backup = result["backup"] or ""
@@ -220,9 +223,11 @@ class BootstrapPhase:
 
     def _recover(self) -> str:
         """Return an instance to its clients if the failed request has changed no data. Returns a part of the remedy."""
-        if (record := self._read()).is_preparing and record.was_serving:
+        record = self._read()
+        if record.is_preparing and record.was_serving:
             self._stop_jobs()
-            if (record := self._read()).is_preparing:
+            record = self._read()
+            if record.is_preparing:
                 # The record goes first: once clients write again, no attempt may rely on the safety backup.
                 self._write(canceled(record))
                 write_lockout(*self._scope, locked=False)
@@ -239,7 +244,7 @@ class BootstrapPhase:
     def _report(self, record: BootstrapRecord, when: str) -> None:
         selected = "" if record.backup in record.origin else f"{record.backup}, "
         amount = f"{pluralize(record.keys, 'key')} from " if record.keys else ""
-        previous = record.safety_backup and f"; backup {record.safety_backup} has the previous data"
+        previous = f"; backup {record.safety_backup} has the previous data" if record.safety_backup else ""
         self.context.log(f"restored {amount}{record.origin} ({selected}{when}){previous}")
         for warning in record.warnings:
             self.context.warn(warning)

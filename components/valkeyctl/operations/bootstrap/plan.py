@@ -30,13 +30,14 @@ def plan_bootstrap(
     if record is not None and record.state is BootstrapState.STARTED and lockout is LockoutState.ENDED:
         record = replace(record, state=BootstrapState.COMPLETE)  # Clients are admitted only after a restore has ended.
     may_be_deleted = not (status and status.original)
-    if record is None and may_be_deleted and (desired.bootstrapped or (formed and desired.restore_tokens)):
+    has_run_before = desired.bootstrapped or (formed and desired.restore_tokens)
+    if record is None and may_be_deleted and has_run_before:
         record = BootstrapRecord(BootstrapState.COMPLETE, desired.bootstrapped, used_tokens=desired.restore_tokens)
     used = (*desired.restore_tokens, *(record.used_tokens if record else ()))
     unfinished = record if record and (record.is_preparing or record.state is BootstrapState.STARTED) else None
-    is_requested = spec is not None and (
-        record is None or spec.token not in ("", *used) or (unfinished is not None and spec.token == unfinished.token)
-    )
+    has_new_token = spec is not None and spec.token not in ("", *used)
+    resumes = spec is not None and unfinished is not None and spec.token == unfinished.token
+    is_requested = record is None or has_new_token or resumes
     if spec is None or not is_requested:
         return record if unfinished is None else _withdrawn(unfinished, desired)
     tokens = tuple(dict.fromkeys(filter(None, (*used, spec.token))))
@@ -105,8 +106,8 @@ def describe_withdrawal(record: BootstrapRecord) -> str:
 
 def recovery_options(record: BootstrapRecord) -> str:
     """Return the remedy for an instance with a partial dataset."""
-    token = record.token and f" and the token `{record.token}`"
-    previous = record.safety_backup and f" Backup {record.safety_backup} has the previous data."
+    token = f" and the token `{record.token}`" if record.token else ""
+    previous = f" Backup {record.safety_backup} has the previous data." if record.safety_backup else ""
     return (
         f"Clients stay locked out. To finish, run `pulumi up` with this or another origin in `bootstrap`{token}."
         f"{previous} To serve the partial data instead, remove `bootstrap` and set `allowDataLoss: true`."

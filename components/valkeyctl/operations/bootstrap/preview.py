@@ -45,10 +45,12 @@ def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: boo
         return
     with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
         scope = kube_client(desired.ref), desired.namespace, desired.instance
+        # One assignment, so that a failure of either read leaves both defaults.
         status, lockout = read_status(*scope), read_lockout(*scope)
     record = plan_bootstrap(desired, status, lockout)
     if record is None or not record.is_active:
-        if is_changed and (record is None or record.origin != spec.origin or spec.token not in ("", record.token)):
+        is_fulfilled = record is not None and record.origin == spec.origin and spec.token in ("", record.token)
+        if is_changed and not is_fulfilled:
             reason = f"the token `{spec.token}` has been used" if spec.token else "it runs only once"
             log.warn(
                 f"`bootstrap` has no effect, because {reason}. To replace the data with {spec.origin}, set a new "
@@ -77,7 +79,8 @@ def _preview_existing_keys(
     desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord, lockout: LockoutState, log: Engine
 ) -> None:
     if record.state is BootstrapState.STARTED:
-        log.log_planned(f"resume the interrupted bootstrap{record.backup and f' from backup {record.backup}'}")
+        origin = f" from backup {record.backup}" if record.backup else ""
+        log.log_planned(f"resume the interrupted bootstrap{origin}")
     keys = _count_keys(desired)
     if discards_data(desired, record, lockout):
         # A count of 0 may also mean that no server responded.
@@ -109,7 +112,8 @@ def _preview_origin(
     desired: AssignmentInputs, spec: BootstrapSpec, log: Engine, *, action: str, capacity: Capacity
 ) -> None:
     try:
-        api, names = kube_client(desired.ref), (desired.namespace, desired.instance)
+        api = kube_client(desired.ref)
+        names = (desired.namespace, desired.instance)
         status = read_status(api, *names) if spec.backup == LATEST else None
         found = estimate(api, spec, Creator.from_status(*names, desired.owner, status))
     except NewerBackupError:

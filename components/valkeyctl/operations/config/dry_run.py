@@ -56,7 +56,8 @@ def dry_run_config(change: Change) -> None:
     replaces_pods = new.workload_revision != old.workload_revision
     live_users = () if replaces_pods else users
     is_untested = bool(settings or live_users) and not _test_on_running_server(new, settings, live_users)
-    if new.start is not None and (restarts or is_untested or (users and replaces_pods)):
+    needs_job = restarts or is_untested or (users and replaces_pods)
+    if new.start is not None and needs_job:
         _test_in_job(new, new.start, users, change.engine)
 
 
@@ -96,7 +97,8 @@ def _test_in_job(new: PreflightInputs, start: StartInputs, users: Sequence[UserS
         *(directive(name, value) for name, value in directives.items()),
     )
     text = "".join(f"{line}\n" for line in lines)
-    users = () if start.lacks_modules else users
+    if start.lacks_modules:
+        users = ()
     # Rename the users, because the script needs the server's own `default` to stop it.
     acl = render_users(replace(user, name=f"user-{index}").to_user() for index, user in enumerate(users))
     outcome = run_dry_run_job(new, start.image, text, acl, engine)

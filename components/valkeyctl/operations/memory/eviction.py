@@ -105,7 +105,8 @@ class _Preparation:
     def _is_evicting(self, member: Member, server: ServerMemory) -> bool:
         memory = server.memory
         # A replica follows its primary's deletions, and its own overhead differs.
-        if memory.used <= (self._evicted_at if server.is_primary else self._loadable):
+        threshold = self._evicted_at if server.is_primary else self._loadable
+        if memory.used <= threshold:
             return False
         policy = self._session.desired.live_settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY
         if server.is_primary and not memory.can_evict(policy):

@@ -33,7 +33,9 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     """
     before = olds.get("settings")
     after = news.get("settings")
-    if not before or not after or is_unknown([before, after]) or olds.get("paused") or news.get("paused"):
+    if not before or not after or is_unknown([before, after]):
+        return
+    if olds.get("paused") or news.get("paused"):
         return
     yield from _describe_module_changes(olds.get("modules") or (), news.get("modules") or ())
     old, new = ({**(entry.get("live") or {}), **(entry.get("restart") or {})} for entry in (before, after))
@@ -88,7 +90,9 @@ def describe_sentinel_changes(olds: Props, news: Props) -> Iterator[str]:
     """
     before = olds.get("sentinel")
     after = news.get("sentinel")
-    if not before or not after or is_unknown([before, after]) or olds.get("paused") or news.get("paused"):
+    if not before or not after or is_unknown([before, after]):
+        return
+    if olds.get("paused") or news.get("paused"):
         return
     numbers = ((config_key, before.get(key), after.get(key)) for key, config_key in _SENTINEL_CONFIG_KEYS.items())
     changed = [
@@ -143,7 +147,10 @@ def describe_migration(olds: Props, news: Props, size: SlotSizes | None = None, 
     if len(before) != len(after):
         action = f"scale {'out' if len(after) > len(before) else 'in'} {len(before)} -> {len(after)} shards"
     details = [f"{len(migrated):,} already migrated"] if migrated and size is not None else []
-    details += filter(None, ["size unknown: the servers did not respond" if size is None else _describe_size(size)])
+    if size is None:
+        details.append("size unknown: the servers did not respond")
+    elif amount := _describe_size(size):
+        details.append(amount)
     counts = [
         f"s{shard} {len(old)} -> {len(new)}"
         for shard, (old, new) in enumerate(zip_longest(before, after, fillvalue=EMPTY))

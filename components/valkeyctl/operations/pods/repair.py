@@ -64,16 +64,19 @@ def update_autoscaler_annotations(discovery: MemberDiscovery, *, only_copies: bo
     keys = (EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION)
     is_pending = False
     for pod in discovery.pods():
-        template = templates.get(identity.workload, pod) if (identity := identity_of(pod)) else pod
+        identity = identity_of(pod)
+        template = templates.get(identity.workload, pod) if identity else pod
         is_only_copy = bool(annotation_of(template, ONLY_COPY_ANNOTATION))
         is_due = is_only_copy if only_copies else revision_of(pod) == revision_of(template)
         # A user may protect a single Pod from Karpenter, so that annotation alone is no reason for a change.
-        current, desired = (annotation_of(item, EVICTABLE_VOLUMES_ANNOTATION) for item in (pod, template))
-        is_pending |= current != desired and not is_due
-        if is_due and current != desired:
-            patch = {"metadata": {"annotations": {key: annotation_of(template, key) or None for key in keys}}}
-            with suppress(ApiNotFoundError):
-                discovery.api.merge(path_of("v1", "pods", discovery.namespace, pod["metadata"]["name"]), patch)
+        if annotation_of(pod, EVICTABLE_VOLUMES_ANNOTATION) == annotation_of(template, EVICTABLE_VOLUMES_ANNOTATION):
+            continue
+        if not is_due:
+            is_pending = True
+            continue
+        patch = {"metadata": {"annotations": {key: annotation_of(template, key) or None for key in keys}}}
+        with suppress(ApiNotFoundError):
+            discovery.api.merge(path_of("v1", "pods", discovery.namespace, pod["metadata"]["name"]), patch)
     return is_pending
 
 
@@ -94,7 +97,8 @@ def restore_replica_counts(
         current = replicas_of(workload)
         in_shard = [member for member in members if member.shard == shard_of(name, discovery.instance)]
         desired = sum(discovery.workload_of(member, kind) == name for member in in_shard)
-        if current < desired or (in_shard and current > desired and (kind is WorkloadKind.DEPLOYMENT or desired == 1)):
+        may_scale_down = bool(in_shard) and (kind is WorkloadKind.DEPLOYMENT or desired == 1)
+        if current < desired or (current > desired and may_scale_down):
             change = f"from {current} back to {pluralize(desired, 'Pod')}" if desired else "to 0: its member is removed"
             steps.append(_scale(discovery, workload, desired, "to add a temporary replica" if temporary else change))
     return steps

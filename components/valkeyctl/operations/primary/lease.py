@@ -73,7 +73,8 @@ class LeaseStrategy(SwitchoverStrategy):
 
     def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:
         """Return `spec` with the Lease holder as the decision on the primary."""
-        self._accepts_data_loss, self._persistent = spec.accept_data_loss, spec.persistent
+        self._accepts_data_loss = spec.accept_data_loss
+        self._persistent = spec.persistent
         if refresh or time.monotonic() - self._read_at >= DECISION_CACHE_S:
             self._read_lease()
         return with_lease_holder(spec, self._holder, self.last_primary)
@@ -215,8 +216,10 @@ class LeaseStrategy(SwitchoverStrategy):
     def _read_lease(self) -> PrimaryLease | None:
         lease = read_primary_lease(self.api, self.ref.namespace, self.ref.instance)
         if lease is not None and lease.version != self._resource_version:
-            self._resource_version, self._written_at = lease.version, time.monotonic()
-        self._lease_duration_s = lease.duration_s if lease is not None else self._lease_duration_s
+            self._resource_version = lease.version
+            self._written_at = time.monotonic()
+        if lease is not None:
+            self._lease_duration_s = lease.duration_s
         self._holder = lease.holder.member if lease is not None and lease.holder is not None else None
         self._read_at = time.monotonic()
         return lease
@@ -256,7 +259,8 @@ def _vacate(api: Api, desired: AssignmentInputs, primary: int | None) -> None:
     """
     ref = desired.ref
     lease = read_primary_lease(api, ref.namespace, ref.instance)
-    holder = None if lease is None else lease.holder
-    if lease is not None and holder is not None and (holder.member.ordinal != primary or not holder.token):
+    if lease is None or lease.holder is None:
+        return
+    if lease.holder.member.ordinal != primary or not lease.holder.token:
         with suppress(ApiConflictError):
             clear_holder(api, ref.namespace, lease)

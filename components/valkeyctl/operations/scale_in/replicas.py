@@ -204,7 +204,8 @@ def _group_loop(group: LiveGroup, mode: SwitchoverStrategy, operation: Operation
 def _preview_sentinel_scaling(desired: PreflightInputs) -> str:
     """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        sentinels, existing = desired.sentinels, _own_sentinels(desired.sentinels, desired)
+        sentinels = desired.sentinels
+        existing = _own_sentinels(desired.sentinels, desired)
         if sentinels is None or not existing:
             return ""
         if departing := [member for member in existing if member.ordinal >= sentinels.replicas]:

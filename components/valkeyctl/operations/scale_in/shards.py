@@ -107,11 +107,10 @@ class ShardState:
     @property
     def inconclusive(self) -> bool:
         """Return whether a retry may help: no data is known to be there, but a missing reply prevents proof."""
-        return (
-            self.exists
-            and bool(self.unreachable)
-            and not (self.others_own_all_slots or self.paused or self.listed_as_owner or _describe_data(self))
-        )
+        if not self.exists or not self.unreachable:
+            return False
+        is_decided = self.others_own_all_slots or self.paused or self.listed_as_owner or _describe_data(self)
+        return not is_decided
 
     @property
     def is_drained(self) -> bool:
@@ -188,7 +187,8 @@ def require_shard_drained(
     reason = ""
     poll = Poll("the members to respond", timeout_s, _RETRY_INTERVAL_S, operation)
     for _ in poll:
-        if status_permits_deletion(status := read_status(api, ref.namespace, ref.instance)):
+        status = read_status(api, ref.namespace, ref.instance)
+        if status_permits_deletion(status):
             return
         state = _observe_shard(api, ref, shard, status)
         if not (reason := deletion_blocker(shard, state)):

@@ -172,13 +172,15 @@ def describe_forced_steps(spec: Spec, view: View, shown: Collection[object], *, 
     overdue = {member: replace(outcome, for_s=for_s) for member, outcome in view.missing.items()}
     planned = plan(spec, replace(view, outcomes={**view.outcomes, **overdue}))
     condition = f"if {join_names([str(member) for member in overdue])} cannot be reached: " if overdue else ""
-    return "\n".join(
-        condition + step.describe()
-        for step in (planned.actions if isinstance(planned, Steps) else ())
-        if isinstance(step, TakeOver | ForceFailover)
-        or (isinstance(step, AssignSlots) and step.lost and not is_loss_shown)
-        if step not in shown
-    )
+    if not isinstance(planned, Steps):
+        return ""
+    lines: list[str] = []
+    for step in planned.actions:
+        is_forced = isinstance(step, TakeOver | ForceFailover)
+        is_unreported_loss = isinstance(step, AssignSlots) and step.lost and not is_loss_shown
+        if (is_forced or is_unreported_loss) and step not in shown:
+            lines.append(condition + step.describe())
+    return "\n".join(lines)
 
 
 def _plan_lines(planned: ClusterPlan, migration: MigrationEstimate) -> tuple[PlanLine, ...]:

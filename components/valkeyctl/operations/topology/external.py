@@ -93,7 +93,8 @@ def address_of(service: Object, access: ExternalAccess) -> ExternalAddress | Non
     names = sorted(str(entry["hostname"]) for entry in ingress if entry.get("hostname"))
     if not ips and not names:
         return None
-    return ExternalAddress(hostname=hostname or ("" if ips else names[0]), ips=ips, port=spec["ports"][0]["port"])
+    default_hostname = "" if ips else names[0]
+    return ExternalAddress(hostname=hostname or default_hostname, ips=ips, port=spec["ports"][0]["port"])
 
 
 def _read_addresses(desired: AssignmentInputs, access: ExternalAccess, api: Api) -> Mapping[str, ExternalAddress]:

@@ -164,7 +164,9 @@ class ReplicationTopology(Topology):
         except ValkeyctlError as error:
             context.warn(f"the Sentinels still monitor {ref.instance}, which is paused: {error}")
         status = clear_endpoints(api, ref, status)
-        return status, {"primary": primary} if (primary := status.primaries.get("s0")) else {}
+        primary = status.primaries.get("s0")
+        outputs = {"primary": primary} if primary else {}
+        return status, outputs
 
 
 def connect_group(
@@ -261,11 +263,9 @@ def target_disk_problem(view: ReplicationView, primary: Member, target: Member) 
     """Return the disk problem that would make `target` reject writes that `primary` accepts, or "". Pure."""
     candidate = view.nodes.get(target)
     current = view.nodes.get(primary)
-    return (
-        ""
-        if candidate is None
-        else candidate_disk_problem(candidate.disk_problem, current.disk_problem if current else "")
-    )
+    if candidate is None:
+        return ""
+    return candidate_disk_problem(candidate.disk_problem, current.disk_problem if current else "")
 
 
 class _UpdateLoop(GroupLoop):
@@ -432,7 +432,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         observed = self._observe()
         if observed.report.phase is not Phase.READY:
             for _ in Poll("the instance to be Ready", FINAL_OBSERVATION_TIMEOUT_S, _RETRY_INTERVAL_S):
-                if (observed := self._observe()).report.phase is Phase.READY:
+                observed = self._observe()
+                if observed.report.phase is Phase.READY:
                     break
         spec = self.session.spec
         pods = self.watch.read_pods(self.session.spec.members)
@@ -451,7 +452,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         """Return the health in a new observation. After a refused change of the source, the previous role counts."""
         has_source = current_source(self.session.api, self._ref, self._desired.source) is not None
         self.session = replace(self.session, spec=replace(self.session.spec, has_source=has_source))
-        self._sentinels = None if has_source else self._sentinels
+        if has_source:
+            self._sentinels = None
         pods = self.watch.read_pods(self.session.spec.members)
         observed = self._observe()
         health = replace(self._health(observed, pods), phase=observed.report.phase_after_failure)

@@ -100,8 +100,10 @@ class Fence:
             primaries = view.primaries
             if silent := [str(member) for member in view.missing]:
                 problem = f"{join_names(silent)} does not respond, and could accept writes"
-            elif len(primaries) == 1 or (not primaries and self.record is not None and self.record.is_fencing):
-                return next(iter(primaries), None)
+            elif len(primaries) == 1:
+                return primaries[0]
+            elif not primaries and self.record is not None and self.record.is_fencing:
+                return None
             else:
                 problem = f"this instance has {len(primaries)} primaries instead of one"
         raise self._error(problem, "Run `pulumi up` without enabling `standby` until the instance is Ready.")

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.bootstrap.preview import preview_first_sync
-from valkeyctl.operations.live_instance import find_group
+from valkeyctl.operations.live_instance import LiveGroup, find_group
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.session import REPLY_TIMEOUT_S
@@ -69,14 +69,23 @@ def _observe(desired: AssignmentInputs) -> LiveSource | None:
         group = find_group(desired.ref)
         if group is not None and group.status is not None and group.status.formed:
             current = reports.current_source(group.api, desired.ref, desired.previous_source)
-            # The address of a fenced source leads to no server for a moment after the fence, or after a lost Pod.
-            report, needs_source = None, desired.promotion_token and not desired.allow_data_loss
-            for _ in Poll("the source", reports.PROBLEM_TIMEOUT_S if needs_source else 0, _POLL_S) if current else ():
-                if (report := reports.request_report(group.discovery, desired.ref.transport)) and report.history:
-                    break
+            report = _await_report(group, desired) if current else None
             view = observe(group.spec, group.discovery(), group.dialer, timeout_s=REPLY_TIMEOUT_S)
             return LiveSource(current, group.status.source, view, report)
     return None
+
+
+def _await_report(group: LiveGroup, desired: AssignmentInputs) -> SourceReport | None:
+    """Request a report on the source. For a promotion without data loss, retry until it has the source's history."""
+    # The address of a fenced source leads to no server for a moment after the fence, or after a lost Pod.
+    needs_source = desired.promotion_token and not desired.allow_data_loss
+    timeout_s = reports.PROBLEM_TIMEOUT_S if needs_source else 0
+    report = None
+    for _ in Poll("the source", timeout_s, _POLL_S):
+        report = reports.request_report(group.discovery, desired.ref.transport)
+        if report and report.history:
+            break
+    return report
 
 
 def describe_changes(desired: AssignmentInputs, live: LiveSource) -> Lines:

@@ -75,7 +75,8 @@ class ReportPoller:
 
     def restart(self) -> None:
         """Forget the reports so far."""
-        self._began_at, self._requested_at = time.monotonic(), float("-inf")
+        self._began_at = time.monotonic()
+        self._requested_at = float("-inf")
         self._problem_since: float | None = None
         self.latest: SourceReport | None = None
 

@@ -69,7 +69,8 @@ def _source_obstacle(report: SourceReport | None, stream: str, offset: int) -> s
         cause = f" ({report.problem.as_error().problem})" if report and report.problem else ""
         return f"the source cannot be queried, so it may be active{cause}"
     # A member that has restarted has no offset.
-    if report.history.offset > (offset if report.history.replication_id == stream else 0):
+    expected_offset = offset if report.history.replication_id == stream else 0
+    if report.history.offset > expected_offset:
         return "the source has accepted writes since the token was issued"
     return ""
 

@@ -55,7 +55,8 @@ class SourceUpdate:
         self._source = session.desired.source
         self._reports = reports.ReportPoller(session.discovery, session.ref.transport)
         self._previous: SourceConfig | None = None
-        self._is_synced = self._has_consented = False
+        self._is_synced = False
+        self._has_consented = False
         self.record = context.previous.source if context.previous else None
 
     @property
@@ -71,7 +72,8 @@ class SourceUpdate:
         session = self._session
         source = self._source
         current = reports.current_source(session.api, session.ref, self._desired.previous_source)
-        self._previous = previous = current or self._withdraw_unfinished_promotion()
+        previous = current or self._withdraw_unfinished_promotion()
+        self._previous = previous
         if source is not None and source.standby and self._context.formed:
             self._become_standby(source)
         elif source is not None and previous is None:
@@ -161,7 +163,9 @@ class SourceUpdate:
         lease = read_primary_lease(session.api, ref.namespace, ref.instance)
         published = read_published_state(session.api, ref)
         before = {desired.promotion_token.partition(":")[0], self.record and self.record.replication_id}
-        if view.primaries or (lease is not None and lease.holder is not None) or streams - before or published is None:
+        has_holder = lease is not None and lease.holder is not None
+        was_promoted = view.primaries or has_holder or streams - before
+        if was_promoted or published is None:
             return None
         if view.missing or not streams:
             if self._source is None and not desired.allow_data_loss:
@@ -176,10 +180,11 @@ class SourceUpdate:
         session = self._session
         published = read_published_state(session.api, session.ref)
         has_primary = bool(observe(session.spec, session.discovery(), session.dialer).primaries)
+        is_fencing = self.record is not None and self.record.is_fencing
         if published is None and not has_primary:
             # The data is from retained volumes. It may have writes that the source lacks, so a sync needs consent.
             self._write(self.record or SourceRecord())
-        elif has_primary or self._previous is None or (self.record is not None and self.record.is_fencing):
+        elif has_primary or self._previous is None or is_fencing:
             state = published or self._desired.published(formed=True)
             self.record = Fence(session, self._context, source, self.record).run(state)
 
