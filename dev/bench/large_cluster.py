@@ -169,7 +169,8 @@ def _metric_rows(name: str, metric: Metric, samples: Sequence[Sample]) -> Iterat
     smaller: list[float] = []
     for shards in SHARDS:
         values = [sample.values[name] for sample in samples if sample.shards == shards]
-        baseline, growth = (smaller, metric.growth) if smaller and metric.growth else ([], None)
+        growth = metric.growth if smaller and metric.growth else None
+        baseline = smaller if growth else []
         if name.startswith("valkeyctl rebalance") and shards == SHARDS[-1]:  # Planning must not outlast observing.
             baseline = [one.values["valkeyctl status"] for one in samples if one.shards == shards]
             growth = 1.0

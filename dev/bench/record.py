@@ -77,7 +77,9 @@ def _revision() -> str | None:
     """
     commit = _git("rev-parse", "--short", "HEAD")
     modified = _git("status", "--porcelain", "--untracked-files=no", "--", ":/", ":!.")
-    return commit + ("+" if modified else "") if commit else None
+    if not commit:
+        return None
+    return f"{commit}+" if modified else commit
 
 
 def _git(*arguments: str) -> str:

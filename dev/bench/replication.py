@@ -37,7 +37,12 @@ from tests.e2e.harness.writer import find_split_brain
 from valkey_components.config.versions import DEFAULT_VERSION
 from valkeyctl.dataplane.sentinel.model import Parameters
 
-CREATE, SWITCHOVER, ROLLOUT, KILL, DELETE, FREEZE = "create", "switchover", "rollout", "kill", "delete", "freeze"
+CREATE = "create"
+SWITCHOVER = "switchover"
+ROLLOUT = "rollout"
+KILL = "kill"
+DELETE = "delete"
+FREEZE = "freeze"
 FAULTS = (KILL, DELETE, FREEZE)
 REPLICAS, SENTINELS = 2, 3
 LEASE_S = 10.0

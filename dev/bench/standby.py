@@ -29,7 +29,10 @@ from tests.e2e.harness.sandbox import Sandbox
 from valkey_components.config.versions import DEFAULT_VERSION, image_of
 
 PASSWORD = "password-of-the-benchmark"  # noqa: S105 - only for these servers
-LOAD_S, BATCH, BATCH_INTERVAL_S, KEYS = 20.0, 100, 0.02, 10_000
+LOAD_S = 20.0
+BATCH = 100
+BATCH_INTERVAL_S = 0.02
+KEYS = 10_000
 """The load: for 20 s, 5,000 writes of 1 kB per second to 10,000 keys."""
 TIMEOUT_S = 120.0
 SITES = ("east", "west")

@@ -62,6 +62,11 @@ def _spread(values: Sequence[float], unit: str) -> str:
     """Format the values as `minimum / median / maximum unit`."""
     if not values:
         return ""
-    digits = 0 if all(value == int(value) for value in values) else 2 if max(values) < 10 else 1
+    if all(value == int(value) for value in values):
+        digits = 0
+    elif max(values) < 10:
+        digits = 2
+    else:
+        digits = 1
     shown = (f"{value:.{digits}f}" for value in (min(values), statistics.median(values), max(values)))
     return f"{' / '.join(shown)} {unit}".rstrip()

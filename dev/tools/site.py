@@ -49,7 +49,8 @@ def copy_pages(start: Path) -> set[str]:
         is_page = file.suffix == ".md"
         copy.write_text(with_wide_indents(text) if is_page else text)
         targets = _LINK.findall(text) if is_page else []
-        found = {path for target in targets if (path := (file.parent / target).resolve()).is_file()} - seen
+        paths = {(file.parent / target).resolve() for target in targets}
+        found = {path for path in paths if path.is_file()} - seen
         pending = [*pending, *found]
         seen = seen | found
     return {str(file.relative_to(ROOT)) for file in seen if file.suffix == ".md"}
@@ -57,9 +58,15 @@ def copy_pages(start: Path) -> set[str]:
 
 def with_wide_indents(page: str) -> str:
     """Indent the contents of list items by four spaces, which Python-Markdown requires and CommonMark does not."""
-    return _CODE_OR_LIST_ITEM.sub(
-        lambda item: item[0].replace("\n ", "\n" + " " * (5 - len(item[1]))) if item[1] else item[0], page
-    )
+    return _CODE_OR_LIST_ITEM.sub(_widen_indent, page)
+
+
+def _widen_indent(item: re.Match[str]) -> str:
+    marker = item[1]
+    if not marker:  # A code block.
+        return item[0]
+    indent = " " * (5 - len(marker))
+    return item[0].replace("\n ", f"\n{indent}")
 
 
 def sections(folder: str) -> Navigation:

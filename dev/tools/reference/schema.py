@@ -214,7 +214,12 @@ def _needed(model: type[BaseModel]) -> Schema:
     needed = [str(field.alias) for field in fields if field.is_required() and field.alias != "architecture"]
     inner = {str(field.alias): _needed(one) for field in fields for one in models_in(field.annotation)}
     below = {alias: rules for alias, rules in inner.items() if rules}
-    return {**({"required": needed} if needed else {}), **({"properties": below} if below else {})}
+    schema: Schema = {}
+    if needed:
+        schema["required"] = needed
+    if below:
+        schema["properties"] = below
+    return schema
 
 
 def _not_null(model: type[BaseModel]) -> Schema:
