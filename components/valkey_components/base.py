@@ -107,7 +107,10 @@ class ValkeyInstance(pulumi.ComponentResource):
         secrets = [*children.passwords(servers.instance, generated, servers.derive(lambda: auth.rotate)), *certificate]
         resources = [
             *secrets,
-            *(children.disruption_budget(name, labels) for name, labels in servers.budgets().items()),
+            *(
+                children.disruption_budget(name, labels, protects_copies=servers.args.replicas > 0)
+                for name, labels in servers.budgets().items()
+            ),
             *create_services(children, servers),
             *create_network_policy(children, servers),
             *create_agent_resources(children, servers),

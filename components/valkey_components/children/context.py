@@ -125,12 +125,14 @@ class Children:
             name, metadata=self.identity.metadata(name), spec=spec, opts=self.object_options()
         )
 
-    def disruption_budget(self, name: str, pod_labels: Mapping[str, str]) -> pulumi.Resource:
-        """Create a PodDisruptionBudget."""
+    def disruption_budget(
+        self, name: str, pod_labels: Mapping[str, str], *, protects_copies: bool = False
+    ) -> pulumi.Resource:
+        """Create a PodDisruptionBudget. See `workloads.budget_spec`."""
         return kubernetes.policy.v1.PodDisruptionBudget(
             name,
             metadata=self.identity.metadata(name),
-            spec=workloads.budget_spec(pod_labels),
+            spec=workloads.budget_spec(pod_labels, protects_copies=protects_copies),
             opts=self.object_options(),
         )
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import (
     CA_KEY,
+    EVICTABLE_LABEL,
     LAST_PRIMARY_ANNOTATION,
     MANAGED_LABEL,
     MANAGER,
@@ -94,7 +95,9 @@ def write_policies(instance: str, *, cluster: bool) -> Iterator[WritePolicy]:
 def _pod_rules() -> dict[str, str]:
     return {
         "may not change the spec of a Pod": "object.spec == oldObject.spec",
-        f"may change only the label {ROLE_LABEL}": _only_keys_changed("metadata.?labels", ROLE_LABEL),
+        f"may change only the labels {ROLE_LABEL} and {EVICTABLE_LABEL}": _only_keys_changed(
+            "metadata.?labels", ROLE_LABEL, EVICTABLE_LABEL
+        ),
         f"may change only the annotation {STILL_SERVING_ANNOTATION}": _only_keys_changed(
             "metadata.?annotations", STILL_SERVING_ANNOTATION
         ),

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 from pulumi import Input
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.labels import DATA_VOLUME
+from valkeyctl.kube.labels import DATA_VOLUME, EVICTABLE_LABEL
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.records.storage import storage_from
 
@@ -93,13 +93,22 @@ def statefulset_spec(
     return spec
 
 
-def budget_spec(labels: Mapping[str, str]) -> PodDisruptionBudgetSpecArgsDict:
+def budget_spec(labels: Mapping[str, str], *, protects_copies: bool) -> PodDisruptionBudgetSpecArgsDict:
     """Return a PodDisruptionBudget that allows one eviction at a time among the Pods with `labels`.
 
-    A second eviction could remove a shard's last copy, or the majority of primaries or Sentinels. An unready Pod can
-    always be evicted, so that a broken member does not block a drain. A replica that has just lost its primary is still
-    ready, and therefore protected (ADR 0020).
+    A second eviction could remove a shard's last copy, or the majority of primaries or Sentinels. With
+    `protects_copies`, that also holds for an unready Pod, such as a busy primary, unless its agent has labeled it as
+    evictable. Otherwise an unready Pod can always be evicted (ADR 0020).
     """
+    if protects_copies:
+        return {
+            "max_unavailable": 1,
+            "unhealthy_pod_eviction_policy": "IfHealthyBudget",
+            "selector": {
+                "match_labels": dict(labels),
+                "match_expressions": [{"key": EVICTABLE_LABEL, "operator": "DoesNotExist"}],
+            },
+        }
     return {
         "max_unavailable": 1,
         "unhealthy_pod_eviction_policy": "AlwaysAllow",

@@ -15,17 +15,16 @@ from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import SELF_CHECK_PATH, Environment, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
-from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.memory.guard import MemoryGuard
 from valkeyctl.agent.metrics.collector import metrics_server
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.metrics.selfcheck import SelfCheck
-from valkeyctl.agent.peers.desired_state import has_source, read_mounted_state
+from valkeyctl.agent.readiness.eviction import EvictionLabeler
+from valkeyctl.agent.readiness.lag import LagMeter
+from valkeyctl.agent.readiness.probes import Readiness
 from valkeyctl.agent.recovery.empty_restart import EmptyRestartReporter
 from valkeyctl.agent.recovery.lost_writes import LostWriteDetector
-from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads
 from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
@@ -36,66 +35,6 @@ FAILURE_CHECK_S = 1.0
 """Seconds between checks for a failed thread, which ends the process."""
 LEASE_RELEASE_S = 2.0
 """Seconds for the reconcile loop to release its Lease at exit. Other threads are not joined, to keep rollouts fast."""
-DRAINED_S = 30.0
-"""Seconds for which a member is not ready after its shard has given up its last slot.
-
-In a scale-in, it must leave the Service before `pulumi up` resets it, which may precede the update of the mounted
-desired state. Afterward, a member that remains in that state becomes ready again, or it would block evictions.
-"""
-
-
-class Readiness:
-    """The probes of the local server. They use the latest poll, and send no command."""
-
-    def __init__(self, local: LocalMember, gate: StartupGate) -> None:
-        self._local, self._gate = local, gate
-        self._disk_error = ""
-        self._had_slots_at: float | None = None
-
-    def started(self) -> tuple[bool, str]:
-        """Return whether the server responds, even if it is still loading, and the reason."""
-        state = self._local.monitor.state
-        if state.phase in (ServerPhase.SERVING, ServerPhase.LOADING, ServerPhase.REJECTING):
-            return True, f"the server is {state.phase}"
-        return False, self._gate.hold_reason or f"the server is {state.phase}"
-
-    def ready(self) -> tuple[bool, str]:
-        """Return whether the server can serve clients and counts as a copy of the data, and the reason."""
-        state = self._local.monitor.state
-        # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
-        is_needed = state.may_be_promoted or self._is_copy_of_source(state)
-        reason = ("" if is_needed else state.not_ready_reason or self._drained(state)) or self._write_refusal(state)
-        if not reason and not state.is_replica and state.is_unattached_primary(self._local.environment.member_name):
-            reason = "is not yet a replica of its shard's primary"
-        return not reason, reason or "ready"
-
-    def _drained(self, state: ServerState) -> str:
-        """Return a reason if the shard has given up its last slot, and may be leaving the cluster; otherwise ""."""
-        if state.shard_has_slots:
-            self._had_slots_at = state.at
-        elif self._had_slots_at is not None:
-            desired = read_mounted_state(self._local.environment)
-            is_leaving = desired is not None and self._local.environment.member.shard >= desired.shards
-            if is_leaving or state.at - self._had_slots_at < DRAINED_S:
-                return "is in a shard that has given up its slots"
-        return ""
-
-    def _is_copy_of_source(self, state: ServerState) -> bool:
-        """Return whether the server has data of a source that it cannot reach, and that may be lost for good."""
-        if state.link_up or not state.has_keys or not state.outside_full_sync:
-            return False
-        return has_source(self._local.environment, read_mounted_state(self._local.environment))
-
-    def _write_refusal(self, state: ServerState) -> str:
-        """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""
-        error = self._local.disk_error(state)
-        if error != self._disk_error:
-            self._disk_error = error
-            if error:
-                self._local.log.warning("disk", f"failing the readiness probe: the server refuses writes: {error}")
-            else:
-                self._local.log.info("disk", "disk error cleared: the server accepts writes again")
-        return f"refuses writes: {error}" if error else ""
 
 
 class Agent:
@@ -110,7 +49,9 @@ class Agent:
         self._empty_restarts = EmptyRestartReporter(self._local)
         self._local.monitor.listeners.append(self._empty_restarts.on_poll)
         self._local.monitor.listeners.append(LostWriteDetector(self._local, self._topology).on_poll)
-        readiness = Readiness(self._local, self._topology.gate)
+        self._lag = LagMeter(self._local, self._topology)
+        readiness = Readiness(self._local, self._topology.gate, self._lag)
+        self._eviction = EvictionLabeler(self._local.with_own_api(), readiness)
         checks = {"/started": readiness.started, "/ready": readiness.ready, "/alive": self._threads.alive}
         probes = {path: probe(check) for path, check in checks.items()}
         routes, address = {**probes, **self._topology.routes()}, environment.address
@@ -144,6 +85,9 @@ class Agent:
         self._threads.start("http", HEARTBEAT_S, self._http.run)
         self._threads.start("reserve", HEARTBEAT_S, self._local.reserve.run)
         self._threads.start("memory", HEARTBEAT_S, MemoryGuard(self._topology).run)
+        self._threads.start("lag", API_HEARTBEAT_S, self._lag.run)
+        if self._environment.may_patch_pods:
+            self._threads.start("eviction", API_HEARTBEAT_S, self._eviction.run)
         self._topology.start(self._threads)
         self._threads.start("empty-restart", API_HEARTBEAT_S, self._empty_restarts.run)
         self._threads.start("config", API_HEARTBEAT_S, ConfigSync(self._local.with_own_api(), self._topology.peers).run)

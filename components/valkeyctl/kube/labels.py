@@ -20,6 +20,8 @@ SHARD_LABEL = "valkeyctl/shard"
 ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
 #: On a Pod: `primary` or `replica`, set by the Pod's agent. Informational only.
 ROLE_LABEL = "valkeyctl/role"
+#: On a Pod that is not Ready: it does not have the last copy, so no PodDisruptionBudget selects it. Set by its agent.
+EVICTABLE_LABEL = "valkeyctl/evictable"
 #: On a terminating Pod: its server is a primary, and keeps serving until a replica has its data.
 STILL_SERVING_ANNOTATION = "valkeyctl/still-serving"
 #: The name of a node, as the topology key for spreading Pods.

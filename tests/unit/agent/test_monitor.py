@@ -13,10 +13,11 @@ import pytest
 
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.main import DRAINED_S, Readiness
+from valkeyctl.agent.readiness.probes import DRAINED_S, Readiness
 from valkeyctl.agent.server.monitor import ServerPoller
-from valkeyctl.agent.server.state import FAILOVER_S, ServerPhase, ServerState
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.copies import Copy
 
 NODES = b"a 127.0.0.1:1@2,h myself,master - 0 0 1 connected 0-16383\n"
 CLUSTER = b"cluster_state:ok\r\ncluster_size:3\r\ncluster_current_epoch:1\r\n"
@@ -130,23 +131,6 @@ def test_not_ready_reason(info: bytes, cluster: bytes, reason: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("info", "expected"),
-    [
-        (PRIMARY, False),
-        (REPLICA % (b"up", 0), False),
-        (REPLICA % (b"down", 0) + b"master_link_down_since_seconds:0\r\n", True),
-        (REPLICA % (b"down", 0) + b"master_link_down_since_seconds:%d\r\n" % (FAILOVER_S - 1), True),
-        (REPLICA % (b"down", 0) + b"master_link_down_since_seconds:%d\r\n" % FAILOVER_S, False),
-        (REPLICA % (b"down", 0) + b"master_link_down_since_seconds:-1\r\n", False),
-        (REPLICA % (b"down", 1) + b"master_link_down_since_seconds:3\r\n", False),
-    ],
-    ids=["primary", "in sync", "link just lost", "within failover time", "too late", "never in sync", "full sync"],
-)
-def test_only_recently_disconnected_replica_may_be_promoted(info: bytes, *, expected: bool) -> None:
-    assert ServerState(1, ServerPhase.SERVING, 0, 0, NODES, CLUSTER, info).may_be_promoted is expected
-
-
-@pytest.mark.parametrize(
     ("info", "nodes"),
     [
         (PRIMARY, b"a :1@2,h myself,master - 0 0 1 connected%b\n"),
@@ -157,8 +141,8 @@ def test_only_recently_disconnected_replica_may_be_promoted(info: bytes, *, expe
 def test_member_of_a_drained_shard_is_not_ready(info: bytes, nodes: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     environment, desired = Mock(member=Mock(shard=2), member_name="sessions-s2-0"), Mock(shards=2)
     local = Mock(environment=environment, disk_error=Mock(return_value=""))
-    monkeypatch.setattr("valkeyctl.agent.main.read_mounted_state", Mock(return_value=desired))
-    readiness = Readiness(local, Mock())
+    monkeypatch.setattr("valkeyctl.agent.readiness.probes.read_mounted_state", Mock(return_value=desired))
+    readiness = Readiness(local, Mock(), Mock(copy=Copy()))
 
     def is_ready(at: float, slots: bytes) -> bool:
         listed = nodes % slots + b"c :1@2,sessions-s0-0 master - 0 0 2 connected 1-16383\n"

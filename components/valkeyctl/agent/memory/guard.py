@@ -12,11 +12,11 @@ from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import PodEvents
 from valkeyctl.agent.memory import clients
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
-from valkeyctl.agent.memory.pause import WritePause
 from valkeyctl.agent.memory.reading import Reading, Usage, read_usage
 from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError
 from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.topology.base import AgentTopology
+from valkeyctl.agent.write_pause import WritePause
 from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.dataplane.info import fork_duration_s
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, buffer_limits, limit_for_fork
@@ -87,7 +87,11 @@ class MemoryGuard:
     """The loop that keeps the local server below its container's memory limit."""
 
     def __init__(self, topology: AgentTopology) -> None:
-        self._local, self._run, self._pause = topology.local, topology.local.environment.run, WritePause(topology)
+        self._local, self._run, self._pause = (
+            topology.local,
+            topology.local.environment.run,
+            WritePause(topology.local, topology),
+        )
         self._connection, self._events = KeptConnection(self._local.open), PodEvents(self._local, "memory")
         self._cap = FragmentationCap(AppliedConfig(self._run, self._local.environment.spec_memory_limit))
         self._last: Reading | None = None

@@ -27,6 +27,7 @@ from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
 
@@ -50,9 +51,8 @@ def cluster_copy(me: MemberStatus, peers: Mapping[Member, MemberStatus]) -> Memb
         if peer.server is not ProcessState.UP or member.shard != me.member.shard:
             continue
         serves = peer.is_primary and peer.may_hold_keys and me.slots.issubset(peer.slots)
-        if serves:
-            return member
-        if is_replica_of(peer, me.node_id) and peer.synced and peer.data.kind is DataKind.IN_MEMORY:
+        replicates = is_replica_of(peer, me.node_id) and bool(peer.synced) and peer.data.kind is DataKind.IN_MEMORY
+        if serves or is_good(Copy(has_data=replicates, lag_bytes=me.history.offset - peer.history.offset)):
             return member
     return None
 

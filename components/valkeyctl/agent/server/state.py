@@ -15,9 +15,6 @@ from valkeyctl.dataplane.ranking import AOF_KINDS, DataState
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
 from valkeyctl.dataplane.server_info import ServerInfo
 
-FAILOVER_S = 60
-"""Seconds that a failover may take, including a failed first attempt."""
-
 
 class ServerPhase(StrEnum):
     """The state of the server as observed over a connection."""
@@ -129,11 +126,6 @@ class ServerState(ServerInfo):
         owners = (line for line in lines if line.has_slots and "master" in line.flags)
         return any(line.address.partition(",")[2].startswith(shard) for line in owners)
 
-    @property
-    def may_be_promoted(self) -> bool:
-        """Return whether this replica recently lost its primary and is not syncing. It may hold the last copy."""
-        return self.link_down_s is not None and self.link_down_s < FAILOVER_S and self.outside_full_sync
-
     @cached_property
     def primary_unreachable(self) -> bool:
         """Return whether the server is a replica that cannot reach its primary.
@@ -148,9 +140,7 @@ class ServerState(ServerInfo):
     def not_ready_reason(self) -> str:
         """Return why the server is not ready, or "" if it is.
 
-        A cluster must serve slots, and a replica must be linked and in sync. A PodDisruptionBudget therefore counts a
-        shard's copies of the data, not its processes. The readiness probe also accepts a replica that
-        `may_be_promoted`.
+        A cluster must serve slots, and a replica must be linked. The readiness probe also considers a replica's lag.
         """
         if not self.serving:
             return f"the server is {self.phase}{f': {self.detail}' if self.detail else ''}"

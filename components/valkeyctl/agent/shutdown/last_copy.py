@@ -13,7 +13,6 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -21,22 +20,21 @@ from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember, PodEvents
+from valkeyctl.agent.peers.shard import other_members
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import redirect_count
-from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import path_of, terminating
 from valkeyctl.kube.labels import FAILOVER, STILL_SERVING_ANNOTATION
-from valkeyctl.kube.pods.workloads import requested_members
 from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.storage import has_claim
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
+    pass
 
 
 RESERVE_S = 20.0
@@ -205,7 +203,7 @@ class LastCopyGuard:
             if own_pod is None or not terminating(own_pod):
                 # Only the container is being restarted, usually because the server hangs. Do not delay that.
                 return NO_REPLICA_EXPECTED
-            others = self._other_members(api)
+            others = other_members(env, api)
         except ApiForbiddenError:
             # The RBAC rules are deleted with the instance or the shard.
             return NO_REPLICA_EXPECTED
@@ -225,16 +223,3 @@ class LastCopyGuard:
         # A primary with the annotation has found no surviving replica, so it does not switch over to this one.
         waits = any(STILL_SERVING_ANNOTATION in (peer["metadata"].get("annotations") or {}) for peer in leaving)
         return ShardPods(grace_s - RESERVE_S, bool(others), frozenset(names), bool(leaving) and not waits)
-
-    def _other_members(self, api: Api) -> dict[Member, Object | None]:
-        """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
-        env = self._environment
-        possible = [Member(env.member.shard, ordinal) for ordinal in range(1 + MAX_REPLICAS)]
-        workloads = env.discovery(api, possible, skip_forbidden=True).workloads()
-        requested = {name for item in workloads if not terminating(item) for name in requested_members(item)}
-        others: dict[Member, Object | None] = {}
-        for member in possible:
-            if member != env.member and pod_name(env.instance, member) in requested:
-                with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
-                    others[member] = next(iter(env.discovery(api, [member]).pods()), None)
-        return others

@@ -17,15 +17,13 @@ from valkeyctl.dataplane.cluster.steps import (
     ForceFailover,
     TakeOver,
 )
+from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import candidate_disk_problem
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.ranking import Candidate, failover_target
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
 from valkeyctl.dataplane.view import NodeView, Role
-
-MAX_LAG_BYTES = 1 << 20
-"""The maximum lag of a replica that counts as in sync. It allows for the writes in flight under load."""
 
 
 def attach_replicas(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
@@ -47,11 +45,16 @@ def lag_bytes(replica: NodeView, primary: NodeView) -> int:
     return max(0, primary.offset - replica.offset)
 
 
-def in_sync(replica: NodeView, primary: NodeView) -> bool:
-    """Return whether `replica` replicates `primary` with its link up and a lag of at most `MAX_LAG_BYTES`."""
+def copy_of(replica: NodeView, primary: NodeView) -> Copy:
+    """Return the copy that `replica` has of the data of `primary`, as far as the two servers report it."""
     link = replica.link
     follows = replica.primary_id == primary.node_id and link is not None and link.up and not link.syncing
-    return follows and lag_bytes(replica, primary) <= MAX_LAG_BYTES
+    return Copy(has_data=follows, lag_bytes=lag_bytes(replica, primary))
+
+
+def in_sync(replica: NodeView, primary: NodeView) -> bool:
+    """Return whether `replica` replicates `primary` closely enough to be a good copy."""
+    return is_good(copy_of(replica, primary))
 
 
 def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: PlanBuilder[Action]) -> None:

@@ -6,14 +6,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from valkeyctl.dataplane.copies import MAX_LAG_BYTES, Copy, is_good
 from valkeyctl.dataplane.info import candidate_disk_problem
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import Candidate
 from valkeyctl.dataplane.replication.model import History, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Role, Unreachable, UnreachableReason
 
-MAX_LAG_BYTES = 1 << 20
-"""The maximum lag, in bytes, of a replica that counts as in sync. It covers only data in flight under load."""
 RESTART_MARGIN_S = 10
 """A replica whose link broke at most this many seconds before its primary restarted replicated it to the end."""
 ALIVE = ACCESS_DENIED | {UnreachableReason.ERROR_REPLY, UnreachableReason.BUSY, UnreachableReason.TOO_MANY_CLIENTS}
@@ -186,11 +185,14 @@ class ReplicationState:
         cut_off_s = replica.link_down_s
         return replica.has_offset and cut_off_s is not None and cut_off_s <= old_primary.uptime_s + RESTART_MARGIN_S
 
+    def copy_of(self, replica: ServerView, primary: ServerView) -> Copy:
+        """Return the copy that `replica` has of the data of `primary`, as far as the two servers report it."""
+        follows = self.upstream_of.get(replica.member) == primary.member and replica.linked
+        return Copy(has_data=follows, lag_bytes=primary.history.offset - replica.history.offset)
+
     def in_sync(self, replica: ServerView, primary: ServerView) -> bool:
-        """Return whether a replica is linked to this primary and lags by at most `MAX_LAG_BYTES`."""
-        if self.upstream_of.get(replica.member) != primary.member or not replica.linked:
-            return False
-        return primary.history.offset - replica.history.offset <= MAX_LAG_BYTES
+        """Return whether `replica` replicates `primary` closely enough to be a good copy."""
+        return is_good(self.copy_of(replica, primary))
 
     def can_switch_over_to(self, replica: ServerView, primary: ServerView) -> bool:
         """Return whether a replica is in sync and has no disk problem that would make it a worse primary."""

@@ -278,15 +278,15 @@ class PodReplacer:
 
         The instance's own PodDisruptionBudget allows one disruption at a time, which the first Pod of a batch uses up.
         The other Pods are deleted instead, unless a drain or a crash has hit their shard in the meantime. The budget is
-        also bypassed if a departing Pod or an outdated Pod's sidecar is not Ready and may never be. This is safe
-        because the planner has already checked everything that this budget protects.
+        also bypassed if this Pod, a departing Pod or an outdated Pod's sidecar is not Ready and may never be. This is
+        safe because the planner has already checked everything that this budget protects.
         """
 
         def may_bypass(reason: str) -> bool:
             if not is_first and is_refused_by(reason, self.ref.instance, or_shard=False):
                 return self._is_shard_undisturbed(pod)
             return is_refused_by(reason, self.ref.instance) and (
-                has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
+                not pod.ready or has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
             )
 
         if not step.not_running and self._evictor.is_backing_off(pod):

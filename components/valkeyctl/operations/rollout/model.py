@@ -7,10 +7,11 @@ from dataclasses import dataclass, replace
 from typing import Protocol
 
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.replicas import can_switch_over, owner_of
+from valkeyctl.dataplane.cluster.replicas import can_switch_over, copy_of, owner_of
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.copies import Copy, Flaw, flaw_of
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, StepT
@@ -163,6 +164,20 @@ class ObservedInstance(Protocol):
         """Return the replica to promote now, preferring the desired primary, or None if no replica is eligible."""
         ...
 
+    def replica_copy(self, member: Member) -> Copy:
+        """Return the copy of a reachable member other than its shard's primary, which must be known."""
+        ...
+
+
+def copy_flaw(instance: ObservedInstance, pods: Pods, member: Member) -> Flaw | None:
+    """Return why a member is not a good copy of its shard's data, or None if it is one. Pure."""
+    shard = instance.shards[member.shard]
+    pod = pods.get(member)
+    if pod is None or shard.primary is None or member not in shard.servers:
+        return Flaw.NO_DATA
+    copy = Copy() if member == shard.primary else instance.replica_copy(member)
+    return flaw_of(replace(copy, pod_terminating=pod.terminating, volume_terminating=pod.volume_terminating))
+
 
 class ObservedCluster:
     """The `ObservedInstance` of a cluster."""
@@ -206,6 +221,10 @@ class ObservedCluster:
         )
         return best.member if best else None
 
+    def replica_copy(self, member: Member) -> Copy:
+        """Return the copy that a node has of the data of its shard's primary."""
+        return copy_of(self._state.nodes[member], self._primaries[member.shard])
+
     def _affected_members(self, step: BaseStep) -> Sequence[Member]:
         """Return the members that a step affects. If it involves two, prefer the one that owns no slots."""
         members = [member for member in (step.member, getattr(step, "to", None)) if isinstance(member, Member)]
@@ -238,6 +257,12 @@ class ObservedGroup:
             if self._primary
             else None
         )
+
+    def replica_copy(self, member: Member) -> Copy:
+        """Return the copy that a server has of the primary's data."""
+        if self._primary is None:
+            return Copy(has_data=False)
+        return self._state.copy_of(self._state.nodes[member], self._primary)
 
 
 def _pending_work(

@@ -20,13 +20,14 @@ from tests.unit.dataplane.replication.views import (
     unreachable,
 )
 from tests.unit.dataplane.replication.world import PORT, World
+from valkeyctl.dataplane.copies import MAX_LAG_BYTES
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.election import settled_primary
 from valkeyctl.dataplane.replication.model import History, ReplicationSpec, ReplicationView, SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan
-from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES, Lineage, ReplicationState
+from valkeyctl.dataplane.replication.state import Lineage, ReplicationState
 from valkeyctl.dataplane.replication.steps import (
     AbortSwitchover,
     Action,

@@ -43,12 +43,12 @@ from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState
+from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
 from valkeyctl.dataplane.replication.clients import Routing
 from valkeyctl.dataplane.replication.model import INFO, NO_PRIMARY
-from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES
 from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
 
@@ -223,7 +223,9 @@ class LeaseController(Routing):
         """Return the in-sync replicas of the local server, with the addresses under which it lists them."""
         _, baseline = self._offsets.baseline
         return {
-            m: replica.at for m, replica in self._replicas(state).items() if baseline - replica.offset <= MAX_LAG_BYTES
+            m: replica.at
+            for m, replica in self._replicas(state).items()
+            if is_good(Copy(lag_bytes=baseline - replica.offset))
         }
 
     def _replicas(self, state: ServerState) -> dict[Member, ListedReplica]:

@@ -1,15 +1,16 @@
-"""The `CLIENT PAUSE WRITE` with which the memory guard delays the writes of its shard (ADR 0030).
+"""The `CLIENT PAUSE WRITE` with which the memory guard (ADR 0030) and the preStop hook delay the writes of a shard.
 
 It goes to the primary, or in a standby to the member with the relay, which then stops reading from the source.
 """
 
 import time
 from contextlib import suppress
+from typing import Protocol
 
 from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
-from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError, Reply, info_fields
-from valkeyctl.agent.topology.base import AgentTopology
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError, Reply, ServerConnection, info_fields
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_CLIENTS as _CLIENTS
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
@@ -21,16 +22,31 @@ SENTINEL_RESET_S, RECONNECT_S = 0.5, 1.0
 """Seconds between closing the Sentinels' connections during a pause, and between attempts to connect."""
 
 
+class Upstream(Protocol):
+    """The way to the member that the local server replicates."""
+
+    def connect_to_upstream(self) -> ServerConnection:
+        """Return an authenticated connection to that member. Raises OSError."""
+        ...
+
+
 class WritePause:
     """The connection to the local server's primary, or to that server if it is the primary. Never raises."""
 
-    def __init__(self, topology: AgentTopology) -> None:
-        self._local = local = topology.local
-        self._connection = KeptConnection(lambda: topology.connect_to_upstream() if self._primary else local.open())
+    def __init__(self, local: LocalMember, upstream: Upstream | None = None) -> None:
+        """Create the pause, without starting it. Without an `upstream`, it goes only to the local server."""
+        self._local = local
+        self._upstream = upstream
+        self._connection = KeptConnection(self._open)
         self._primary: str | None = None
         self._is_paused = False
         self._max_buffers = 0
         self._connected_at = self._sentinels_reset_at = float("-inf")
+
+    def _open(self) -> ServerConnection:
+        if self._primary and self._upstream is not None:
+            return self._upstream.connect_to_upstream()
+        return self._local.open()
 
     def connect(self) -> None:
         """Connect to the current primary, if there is one. Connecting to a busy server takes too long to put it off."""

@@ -1,0 +1,25 @@
+"""The other Pods of the local member's shard, as the API server reports them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from valkeyctl.agent.env import Environment
+from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object, terminating
+from valkeyctl.kube.pods.workloads import requested_members
+
+
+def other_members(env: Environment, api: Api) -> dict[Member, Object | None]:
+    """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
+    possible = [Member(env.member.shard, ordinal) for ordinal in range(1 + MAX_REPLICAS)]
+    workloads = env.discovery(api, possible, skip_forbidden=True).workloads()
+    requested = {name for item in workloads if not terminating(item) for name in requested_members(item)}
+    others: dict[Member, Object | None] = {}
+    for member in possible:
+        if member != env.member and pod_name(env.instance, member) in requested:
+            with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
+                others[member] = next(iter(env.discovery(api, [member]).pods()), None)
+    return others

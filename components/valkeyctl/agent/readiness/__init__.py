@@ -1,0 +1,1 @@
+"""The probes of the local server, and with them whether the PodDisruptionBudget lets a drain evict a Pod (ADR 20)."""
