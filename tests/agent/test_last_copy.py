@@ -1,56 +1,51 @@
-"""Protection of a replica that holds the last copy and awaits promotion. A drain may evict any unready Pod."""
+"""Protection of the last good copy by the preStop hook."""
 
 from __future__ import annotations
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.agent import cluster
-from tests.agent.group_pods import FIRST, PODS, SECOND, THIRD
-from tests.agent.pods import Pods, eventually
+from tests.agent.group_pods import FIRST, PODS, SECOND
+from tests.agent.pods import eventually
 from tests.agent.prestop_hook import run_prestop_hook
-from tests.agent.topologies import LEASE, formed_group
+from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.dataplane.servers import NEWEST
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.dataplane.model import Member
 
-UNREADY_S = 1.0
-"""The kubelet does not notice a shorter period of failed probes."""
-
-
-def unready_until_promoted(pods: Pods, member: Member) -> set[str]:
-    """Poll a replica's readiness probe until it is promoted, and return the reasons for sustained failures.
-
-    Failures within `UNREADY_S` of a success are ignored, because the kubelet requires consecutive failures.
-    """
-    results: list[tuple[float, int, str]] = []
-
-    def promoted() -> bool:
-        results.append((time.monotonic(), *pods.pods[member].probe("/ready")))
-        return cluster.is_primary(pods, member)
-
-    eventually(promoted, pods)
-    assert len(results) > 10
-    ready_times = [at for at, status, _ in results if status == 200]
-    return {reason for at, _, reason in results if not any(abs(at - ready_at) < UNREADY_S for ready_at in ready_times)}
+DELETION = {"deletionTimestamp": "2100-01-01T00:00:00Z", "deletionGracePeriodSeconds": 60}
+STALL_MS = 14_000
+"""Longer than the hook's attempt to switch over."""
 
 
-@pytest.mark.core
-def test_last_copy_stays_ready_with_lease_failover() -> None:
-    with formed_group(NEWEST, LEASE) as (pods, _):
-        pods.kill_pod(SECOND)  # As a drain does. The primary follows before a new replica has synced.
+@pytest.mark.parametrize(
+    ("topology", "burst_mb"), [pytest.param(LEASE, 8, marks=pytest.mark.core), (SENTINEL, 8), (MANUAL, 8), (LEASE, 0)]
+)
+def test_primary_stops_only_after_its_lagging_replica_has_caught_up(topology: str, burst_mb: int) -> None:
+    """A paused replica acknowledges its offset, but applies nothing. Without a burst, it seems to be a good copy."""
+    with formed_group(NEWEST, topology, replicas=1) as (pods, keys):
+        primary = pods.pods[FIRST]
+        pods.execute(SECOND, "CLIENT", "PAUSE", STALL_MS, "WRITE")
+        pods.execute(FIRST, "SETRANGE", "burst", 0, "x" * (burst_mb << 20))
+        pods.execute(FIRST, "SET", "last", "write")
+        if burst_mb:
+            behind = (503, "is a replica that is too far behind its primary")
+            eventually(lambda: pods.pods[SECOND].probe("/ready") == behind, pods)
+        pods.api.merge(f"{PODS}/{primary.name}", {"metadata": DELETION})
+        output = run_prestop_hook(primary, int(TIMEOUT_S))
+        assert pods.has_keys(SECOND, {**keys, "last": "write"}), pods.logs()
+        assert "with writes paused" in primary.log()
+        if burst_mb:
+            assert "switchover complete" in output, pods.logs()
         pods.kill_pod(FIRST)
-        assert unready_until_promoted(pods, THIRD) == set()
+        eventually(lambda: pods.primaries() == [SECOND], pods)
 
 
 def test_data_survives_deletion_of_the_replica_during_the_switchover_to_it() -> None:
     """The primary's Pod was deleted first, so its hook saw a surviving replica. `FAILOVER` stands in for that hook."""
     with formed_group(NEWEST, LEASE, replicas=1) as (pods, keys), ThreadPoolExecutor(1) as pool:
-        deletion = {"deletionTimestamp": "2100-01-01T00:00:00Z", "deletionGracePeriodSeconds": 60}
         for pod in pods.pods.values():
-            pods.api.merge(f"{PODS}/{pod.name}", {"metadata": deletion})
+            pods.api.merge(f"{PODS}/{pod.name}", {"metadata": DELETION})
         hook = pool.submit(run_prestop_hook, pods.pods[SECOND], int(TIMEOUT_S))
         eventually(lambda: "prestop: " in pods.pods[SECOND].log(), pods)
         pods.execute(FIRST, "FAILOVER")

@@ -133,11 +133,12 @@ class Kube:
             if error.status != 404:
                 raise
 
-    def evict(self, namespace: str, pod: str, *, uid: str | None = None) -> None:
+    def evict(self, namespace: str, pod: str, *, uid: str | None = None, dry_run: bool = False) -> None:
         """Evict a Pod as a node drain does. Raises KubeError if a PodDisruptionBudget forbids it or `uid` differs."""
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod, "namespace": namespace}}
         options = {"deleteOptions": {"preconditions": {"uid": uid}}} if uid else {}
-        self.request("POST", f"{self.path('pods', namespace, pod)}/eviction", body | options)
+        query = {"dryRun": "All"} if dry_run else {}
+        self.request("POST", f"{self.path('pods', namespace, pod)}/eviction", body | options, **query)
 
     def namespace(self, name: str) -> Object | None:
         try:

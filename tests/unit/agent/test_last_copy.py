@@ -25,8 +25,8 @@ from valkeyctl.kube.labels import DATA_VOLUME, STILL_SERVING_ANNOTATION, status_
 
 OWN, OTHER, WORKLOAD = "sessions-s0-0", "sessions-s0-1", "sessions-s0"
 ENV = Environment(OWN, "valkey", "sessions", "10.0.0.1", f"{OWN}.sessions-headless.valkey.svc", Member(0, 0))
-NO_REPLICAS = ("role:master", "connected_slaves:0", "db0:keys=3,expires=0,avg_ttl=0")
-REPLICA = ("role:slave", NO_REPLICAS[-1])
+NO_REPLICAS = ("role:master", "master_repl_offset:90", "connected_slaves:0", "db0:keys=3,expires=0,avg_ttl=0")
+REPLICA = ("role:slave", "slave_repl_offset:90", NO_REPLICAS[-1])
 
 
 class FakeKubernetes:
@@ -42,6 +42,7 @@ class FakeKubernetes:
         self.still_serving: list[bool] = []
         self.forbidden = ""
         self.events = Mock()
+        self.report_loss = Mock()
 
     def with_timeout(self, _answer_s: float) -> FakeKubernetes:
         return self
@@ -83,6 +84,7 @@ def kubernetes(monkeypatch: pytest.MonkeyPatch) -> FakeKubernetes:
     monkeypatch.setattr(last_copy, "UNRESPONSIVE_S", 0.001)
     kubernetes = FakeKubernetes()
     monkeypatch.setattr(last_copy, "PodEvents", Mock(return_value=kubernetes.events))
+    monkeypatch.setattr(last_copy, "report_lost_writes", kubernetes.report_loss)
     return kubernetes
 
 
@@ -102,8 +104,9 @@ def count_polls(kubernetes: FakeKubernetes, *infos: tuple[str, ...], env: Enviro
             polls, ServerPhase.SERVING if lines else ServerPhase.UNRESPONSIVE, 0, 0, info="\n".join(lines).encode()
         )
 
-    local = fake_local(environment=env, monitor=Mock(refresh=poll), api=lambda: kubernetes)
-    LastCopyGuard(local, Mock(), Mock()).wait()
+    last_response = ServerState(0, ServerPhase.SERVING, 0, 0, info="\n".join(NO_REPLICAS).encode())
+    local = fake_local(environment=env, monitor=Mock(refresh=poll, last_response=last_response), api=lambda: kubernetes)
+    LastCopyGuard(local, Mock(), Mock()).before_switchover()
     return polls
 
 
@@ -256,3 +259,28 @@ def test_destroy_mark_skips_the_switchover_only_once_the_workload_is_deleted(
     local, shutdown = fake_local(environment=replace(ENV, run=tmp_path), api=lambda: kubernetes), Mock()
     assert PreStop(local, shutdown).prepare_if_destroyed() is skips
     assert shutdown.prepare_teardown.called is skips
+
+
+def test_primary_in_a_long_script_still_waits(kubernetes: FakeKubernetes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(last_copy, "UNRESPONSIVE_S", 0.0)
+    assert count_polls(kubernetes, (), (), (), NO_REPLICAS, with_replica("10.0.0.2")) == 5
+
+
+@pytest.mark.parametrize(
+    ("info", "has_volume", "loss"),
+    [
+        ((*with_replica("10.0.0.2"), "master_repl_offset:25000090"), True, "25,000,000 bytes"),
+        (NO_REPLICAS, False, "before a replica had its data"),
+        (NO_REPLICAS, True, ""),
+    ],
+    ids=["replica behind", "only copy", "only copy on a volume"],
+)
+def test_end_of_the_grace_period_reports_a_known_loss(
+    kubernetes: FakeKubernetes, info: tuple[str, ...], loss: str, *, has_volume: bool
+) -> None:
+    terminating(kubernetes.objects[OWN], grace_s=1)
+    if has_volume:
+        add_volume(kubernetes.objects[OWN])
+    count_polls(kubernetes, info)
+    assert kubernetes.report_loss.called is bool(loss)
+    assert all(loss in call.args[1] for call in kubernetes.report_loss.mock_calls)

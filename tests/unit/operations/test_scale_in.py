@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -11,6 +12,7 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import formed
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.primary.sentinel import SentinelStrategy
@@ -30,6 +32,7 @@ def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, m
     deadlines = list[float]()
     monkeypatch.setattr(scale_in, "find_instance", lambda *_a, **_k: found)
     monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: deadlines.append(deadline_s))
+    monkeypatch.setattr(scale_in, "read_pod_states", Mock(return_value=[]))
     unused: Any = None
     scale_in.move_primaries(unused, 1, unused, is_cluster=True)
     assert deadlines == [scale_in.SCALE_IN_TIMEOUT_S + extra * EXTRA_SWITCHOVER_S]
@@ -41,3 +44,23 @@ def test_every_switchover_through_sentinels_first_waits_for_dns(monkeypatch: pyt
     loop = Mock(group=SimpleNamespace(spec=Mock(formed=True, external={}), discovery=None))
     with pytest.raises(TimeoutError):
         SentinelStrategy(Mock()).switch_over(Member(0, 0), Member(0, 1), loop)
+
+
+@pytest.mark.parametrize(("state", "cause"), [("terminating", "is terminating"), ("volume_terminating", "has a PVC")])
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_scale_in_must_leave_a_good_copy(
+    replicas: int, state: str, cause: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spec = Spec("t", 1, 2, planned_layout(1), formed=True)
+    pods = [Mock(member=member, terminating=False, volume_terminating=False) for member in spec.members[: 1 + replicas]]
+    setattr(pods[0], state, True)
+    move = Mock()
+    monkeypatch.setattr(scale_in.LiveInstance, "observe", lambda _: formed(spec).view())
+    monkeypatch.setattr(
+        scale_in, "find_instance", Mock(return_value=scale_in.LiveInstance(Mock(), Mock(), Mock(), spec))
+    )
+    monkeypatch.setattr(scale_in, "read_pod_states", Mock(return_value=pods))
+    monkeypatch.setattr(scale_in, "_move_cluster_primaries", move)
+    with nullcontext() if replicas else pytest.raises(BlockedError, match=f"s0-0 {cause}"):
+        scale_in.move_primaries(Mock(instance="t"), replicas, Mock(), is_cluster=True)
+    assert move.called is bool(replicas)

@@ -99,6 +99,7 @@ class ServerPoller:
         self._log = log
         now = time.monotonic()
         self._state = ServerState(0, ServerPhase.DOWN, now, now)
+        self._last_response = self._state
         self._changed = threading.Condition()
         self._stopped = False
         self._changed_at = now
@@ -110,6 +111,11 @@ class ServerPoller:
     def state(self) -> ServerState:
         """Return the latest state."""
         return self._state
+
+    @property
+    def last_response(self) -> ServerState:
+        """Return the latest state or, while the server is unresponsive, the one before that began."""
+        return self._last_response
 
     def wait(self, after: int, timeout_s: float) -> ServerState:
         """Return the latest state once its number exceeds `after`, `timeout_s` seconds pass, or the monitor stops."""
@@ -219,6 +225,8 @@ class ServerPoller:
             listener(state)
         with self._changed:
             self._state = state
+            if state.phase is not ServerPhase.UNRESPONSIVE:
+                self._last_response = state
             self._changed.notify_all()
 
 

@@ -1,8 +1,8 @@
-"""Protection of the last copy: deleting a primary's Pod without an in-sync replica could lose its data.
+"""Protection of the last copy: deleting a primary's Pod before a replica is a good copy could lose data.
 
-The server keeps serving until its preStop hook returns. The hook uses that time to wait for a replica that is
-starting, as in a rolling update. It does not wait if no replica will come: when the instance is being deleted or
-paused, or has a single member per shard.
+The server keeps running until its preStop hook returns. The hook uses that time to wait for a replica that is starting,
+and pauses writes for one that is behind. It does not wait if no replica will come: when the instance is being deleted
+or paused, or has a single member per shard.
 
 Pods that are deleted "at once" are deleted one after the other. A primary that comes first sees a surviving replica,
 and switches over to it. A terminating replica therefore waits for that switchover, and then acts as the primary.
@@ -13,9 +13,9 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from valkeyctl.agent.data_loss import report_lost_writes
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
@@ -23,6 +23,8 @@ from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.peers.shard import other_members
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.shutdown.rules import EXIT_S, RESERVE_S, SAVE_S, Progress, ShardPods, Step, decide, known_loss
+from valkeyctl.agent.shutdown.write_hold import WriteHold
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import redirect_count
@@ -37,44 +39,20 @@ if TYPE_CHECKING:
     pass
 
 
-RESERVE_S = 20.0
-"""Seconds of the Pod's grace period that are reserved for the switchover and the server's shutdown."""
 QUERY_S = 1.0
 """Seconds between queries to the API server, and the timeout of each request."""
 LAST_COPY_POLL_S = 0.25
 UNRESPONSIVE_S = 5.0
-"""Seconds to wait initially for an unresponsive server, which may be a primary. A hung server must be let go."""
+"""Seconds to wait initially for an unresponsive server. After that, its last response stands for its state."""
 QUIET_S = 1.0
 """Seconds without a redirection after which the clients are assumed to know the new primary."""
-MIN_REDIRECT_S, MAX_REDIRECT_S = 3.0, 30.0
+MIN_REDIRECT_S = 3.0
+MAX_REDIRECT_S = 30.0
 """The range of the time limit for that, by the Pod's grace period. go-redis can take 25 s to reload its slot map."""
 
 
-@dataclass(frozen=True)
-class ShardPods:
-    """The expected state of a shard in which one Pod is terminating.
-
-    Attributes:
-        wait_s: Seconds for which that Pod may wait.
-        replica_expected: Whether another member exists or will be created.
-        surviving: The addresses and host names of the members that exist and are not terminating, or None if unknown.
-        switchover_possible: Whether a terminating peer may be switching over to that Pod, which has no volume.
-    """
-
-    wait_s: float
-    replica_expected: bool
-    surviving: frozenset[str] | None
-    switchover_possible: bool = False
-
-    def has_surviving_replica(self, state: ServerState) -> bool:
-        """Return whether the primary described by `state` has an in-sync replica that will outlive it."""
-        # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
-        loaded = (one for one in state.online_replicas if one.offset or state.fields.get("master_repl_offset") == "0")
-        return any(self.surviving is None or one.at.host in self.surviving for one in loaded)
-
-
-NO_REPLICA_EXPECTED = ShardPods(0.0, replica_expected=False, surviving=frozenset())
-UNKNOWN = ShardPods(5.0, replica_expected=True, surviving=None)
+NO_REPLICA_EXPECTED = ShardPods(wait_s=0.0, catch_up_s=0.0, replica_expected=False, surviving=frozenset())
+UNKNOWN = ShardPods(wait_s=5.0, catch_up_s=PRESTOP_WAIT_S, replica_expected=True, surviving=None)
 """The assumption until the API server has responded."""
 
 
@@ -83,36 +61,82 @@ class LastCopyGuard:
 
     def __init__(self, local: LocalMember, channel: IpcChannel, worker: Worker) -> None:
         """Create the guard for the preStop request that `worker` has received on `channel`."""
-        self._local, self._environment, self._log = local, local.environment, local.log
-        self._channel, self._worker, self._since = channel, worker, time.monotonic()
+        self._local = local
+        self._environment = local.environment
+        self._log = local.log
+        self._channel = channel
+        self._worker = worker
+        self._since = time.monotonic()
+        self._hold = WriteHold(local)
+        self._shard_pods = UNKNOWN
+        self._queried_at = float("-inf")
+        self._is_annotated = False
+        self._has_given_up = False
 
-    def wait(self) -> None:
-        """Block until a surviving replica is in sync, none can be in time, or the server is not a primary with keys.
+    def before_switchover(self) -> None:
+        """Block until a replica is a good copy, none can be in time, or the server is not a primary with keys.
 
-        Never raises.
+        Writes that had to be paused stay paused until `after_switchover` returns. Never raises.
         """
-        shard_pods, queried_at, annotated = UNKNOWN, float("-inf"), False
-        first = self._await_switchover(self._await_response())
-        # The time limit is `ShardPods.wait_s`, which may change with each query.
-        for state in self._states(first, Poll("an in-sync replica", math.inf, LAST_COPY_POLL_S)):
+        self._await_copy(self._await_switchover(self._await_response()), switchover_follows=True)
+
+    def after_switchover(self) -> None:
+        """If the server is still the primary, pause writes and block until a replica has all of them. Never raises.
+
+        The failover that follows the shutdown then loses nothing.
+        """
+        if not self._has_given_up:
+            self._await_copy(self._local.monitor.refresh(QUERY_S), switchover_follows=False)
+        self._hold.stop()
+
+    @property
+    def _elapsed_s(self) -> float:
+        return time.monotonic() - self._since
+
+    def _await_copy(self, first: ServerState, *, switchover_follows: bool) -> None:
+        checkpoint: ServerState | None = None
+        # The time limits are in `ShardPods`, and may change with each query.
+        for state in self._states(first, Poll("a good copy", math.inf, LAST_COPY_POLL_S)):
             # A primary that is demoted without a successor, as by losing its Lease, still has the last copy.
             is_relieved = state.is_replica and (first.is_replica or state.link_up)
             if not state.serving or is_relieved or not state.has_keys:
                 break
-            now = time.monotonic()
-            if now - queried_at >= QUERY_S:
-                shard_pods, queried_at = self._query_shard(shard_pods), now
-            if not shard_pods.replica_expected or shard_pods.has_surviving_replica(state):
+            shard = self._shard()
+            if not shard.replica_expected:
                 break
-            if now - self._since >= shard_pods.wait_s:
-                # The log ends with the Pod, so only an Event can explain a shard that returns empty.
-                line = f"stopping without an in-sync replica: none synced within {shard_pods.wait_s:g} s"
-                PodEvents(self._local, SOURCE).warn("StoppedWithoutReplica", line)
+            progress = Progress(checkpoint or state, self._hold.is_active, switchover_follows)
+            step = decide(state, shard, progress)
+            if step is Step.PROCEED:
                 break
-            self._log.info(SOURCE, "delaying shutdown: no replica that outlives this Pod is in sync yet")
-            annotated = annotated or (shard_pods is not UNKNOWN and self._annotate_pod("until a replica is in sync"))
-        if annotated:
+            limit_s = shard.wait_s if step is Step.AWAIT_REPLICA else shard.catch_up_s
+            if self._elapsed_s >= limit_s:
+                self._give_up(state, shard)
+                break
+            checkpoint = None if step is Step.AWAIT_REPLICA else progress.checkpoint
+            self._delay_shutdown(step)
+        if self._is_annotated:
             self._annotate_pod(None)
+            self._is_annotated = False
+
+    def _delay_shutdown(self, step: Step) -> None:
+        if step is Step.AWAIT_ACKNOWLEDGMENT:
+            return
+        if step is Step.PAUSE_WRITES:
+            self._hold.start()
+            self._log.info(SOURCE, "delaying shutdown, with writes paused: no replica has all of them yet")
+        else:
+            self._hold.stop()
+            self._log.info(SOURCE, "delaying shutdown: no replica that outlives this Pod is in sync yet")
+        if not self._is_annotated and self._shard_pods is not UNKNOWN:
+            self._is_annotated = self._annotate_pod("until a replica is in sync")
+
+    def _give_up(self, state: ServerState, shard: ShardPods) -> None:
+        """Report the stop without a good copy through the API server, because the log ends with the Pod."""
+        self._has_given_up = True
+        line = f"stopping without an in-sync replica: none synced within {self._elapsed_s:.0f} s"
+        PodEvents(self._local, SOURCE).warn("StoppedWithoutReplica", line)
+        if cause := known_loss(state, shard):
+            report_lost_writes(self._local, cause)
 
     def await_clients(self) -> bool:
         """Block while the local server is a replica that still replies `MOVED`. Never raises.
@@ -123,8 +147,9 @@ class LastCopyGuard:
         first = self._local.monitor.refresh(QUERY_S)
         if not (first.is_replica and self._redirects()):
             return False
-        remaining_s = self._query_shard(UNKNOWN).wait_s - (time.monotonic() - self._since)
-        timeout_s, previous = max(MIN_REDIRECT_S, min(remaining_s, MAX_REDIRECT_S)), 0
+        remaining_s = self._shard().wait_s - self._elapsed_s
+        timeout_s = max(MIN_REDIRECT_S, min(remaining_s, MAX_REDIRECT_S))
+        previous = 0
         for state in self._states(first, Poll("the clients to follow the redirection", timeout_s, QUIET_S)):
             if not state.is_replica:
                 return state.serving
@@ -144,22 +169,20 @@ class LastCopyGuard:
             return 0
 
     def _await_response(self) -> ServerState:
-        """Return the server's state once it responds, or after `UNRESPONSIVE_S`."""
-        first = state = self._local.monitor.refresh(QUERY_S)
+        """Return the server's state once it responds, or its last known one after `UNRESPONSIVE_S`."""
+        first = self._local.monitor.refresh(QUERY_S)
         for state in self._states(first, Poll("a response from the server", UNRESPONSIVE_S, 0.0)):
             if state.phase is not ServerPhase.UNRESPONSIVE:
-                break
-        return state
+                return state
+        return self._local.monitor.last_response
 
     def _await_switchover(self, first: ServerState) -> ServerState:
         """Block while a terminating primary may still promote the local replica. Return the server's latest state."""
-        state, shard_pods, queried_at = first, UNKNOWN, float("-inf")
+        state = first
         for state in self._states(first, Poll("a switchover to this replica", PRESTOP_SWITCHOVER_S, LAST_COPY_POLL_S)):
             if not state.is_replica or not state.has_keys:
                 break
-            if (now := time.monotonic()) - queried_at >= QUERY_S:
-                shard_pods, queried_at = self._query_shard(shard_pods), now
-            if not shard_pods.switchover_possible:
+            if not self._shard().switchover_possible:
                 break
             self._log.info(SOURCE, "delaying shutdown: a terminating member may be switching over to this replica")
         return state
@@ -193,6 +216,14 @@ class LastCopyGuard:
             return False
         return True
 
+    def _shard(self) -> ShardPods:
+        """Return the state of the shard's Pods, which is read at most every `QUERY_S` seconds."""
+        now = time.monotonic()
+        if now - self._queried_at >= QUERY_S:
+            self._shard_pods = self._query_shard(self._shard_pods)
+            self._queried_at = now
+        return self._shard_pods
+
     def _query_shard(self, known: ShardPods) -> ShardPods:
         """Query the API server for the state of the shard's Pods. Return `known` if the API server is unavailable."""
         env = self._environment
@@ -218,8 +249,17 @@ class LastCopyGuard:
         names |= {address.host for member, address in (state.announced if state else {}).items() if member in surviving}
         if has_claim(own_pod):
             # The rest of the grace period is needed for saving the data.
-            return ShardPods(min(PRESTOP_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
+            wait_s = min(PRESTOP_WAIT_S, grace_s - RESERVE_S)
+            catch_up_s = max(wait_s, grace_s - EXIT_S - SAVE_S)
+            return ShardPods(wait_s, catch_up_s, replica_expected=bool(others), surviving=frozenset(names))
         leaving = [peer for peer in others.values() if peer is not None and terminating(peer)]
         # A primary with the annotation has found no surviving replica, so it does not switch over to this one.
         waits = any(STILL_SERVING_ANNOTATION in (peer["metadata"].get("annotations") or {}) for peer in leaving)
-        return ShardPods(grace_s - RESERVE_S, bool(others), frozenset(names), bool(leaving) and not waits)
+        return ShardPods(
+            wait_s=grace_s - RESERVE_S,
+            catch_up_s=grace_s - EXIT_S,
+            replica_expected=bool(others),
+            surviving=frozenset(names),
+            lacks_volume=True,
+            switchover_possible=bool(leaving) and not waits,
+        )

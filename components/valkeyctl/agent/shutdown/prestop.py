@@ -30,6 +30,10 @@ class Shutdown(Protocol):
         """Switch a primary over until the monotonic time `deadline`, and return the outcome. Never raises."""
         ...
 
+    def prepare_exit(self) -> None:
+        """Prepare a server whose switchover has failed or was skipped for its shutdown. Never raises."""
+        ...
+
     def prepare_teardown(self) -> None:
         """Make the local server stop without a switchover. Raises OSError or MalformedReplyError."""
         ...
@@ -49,6 +53,11 @@ class ReplicationShutdown:
             return "switchover skipped: CLIENT PAUSE is in effect because all members are about to stop"
         return self._mode.switch_over(deadline)
 
+    def prepare_exit(self) -> None:
+        """Keep fencing from interrupting the shutdown of a server that is still the primary."""
+        if self._local.monitor.last_response.is_primary:
+            self._mode.prepare_shutdown()
+
     def prepare_teardown(self) -> None:
         """Report the server as stopping, and keep fencing from interrupting its shutdown."""
         self._status.stopping = True
@@ -58,7 +67,7 @@ class ReplicationShutdown:
 def _writes_paused(local: LocalMember) -> bool:
     """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error.
 
-    The shorter pause of the memory guard does not count.
+    The shorter pause of the memory guard or of a `WriteHold` does not count.
     """
     try:
         with local.connect() as link:
@@ -85,13 +94,18 @@ class PreStop:
             elif token:
                 guard = LastCopyGuard(self._local, self._channel, worker)
                 outcome = self._switch_over(guard)
-                self._channel.answer(token, self._switch_over(guard) if guard.await_clients() else outcome)
+                was_promoted = guard.await_clients()
+                if was_promoted:
+                    outcome = self._switch_over(guard)
+                self._channel.answer(token, outcome)
             self._channel.wait(1.0)
 
     def _switch_over(self, guard: LastCopyGuard) -> str:
-        guard.wait()
+        guard.before_switchover()
         outcome = self._shutdown.switch_over(time.monotonic() + PRESTOP_SWITCHOVER_S)
         self._local.log.info(SOURCE, outcome)
+        guard.after_switchover()
+        self._shutdown.prepare_exit()
         return outcome
 
     def prepare_if_destroyed(self) -> bool:

@@ -173,9 +173,14 @@ def copy_flaw(instance: ObservedInstance, pods: Pods, member: Member) -> Flaw | 
     """Return why a member is not a good copy of its shard's data, or None if it is one. Pure."""
     shard = instance.shards[member.shard]
     pod = pods.get(member)
-    if pod is None or shard.primary is None or member not in shard.servers:
+    if pod is None:
         return Flaw.NO_DATA
-    copy = Copy() if member == shard.primary else instance.replica_copy(member)
+    if shard.primary is None or member not in shard.servers:
+        copy = Copy(has_data=False)
+    elif member == shard.primary:
+        copy = Copy()
+    else:
+        copy = instance.replica_copy(member)
     return flaw_of(replace(copy, pod_terminating=pod.terminating, volume_terminating=pod.volume_terminating))
 
 

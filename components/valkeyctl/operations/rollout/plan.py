@@ -32,6 +32,7 @@ from valkeyctl.operations.rollout.model import (
     RolloutStep,
     SwitchPrimaries,
     awaits_lower_pod,
+    copy_flaw,
     is_replaceable,
 )
 
@@ -124,10 +125,11 @@ def _next_step(instance: ObservedInstance, pods: Pods, batch: Sequence[_Outdated
     due = (_OutdatedShard(shard, [m for m in old if not awaits_lower_pod(pods[m], pods)]) for shard, old in batch)
     if replicas := _next_replicas(due):
         return Replace(replicas)
+    candidates = (instance.switchover_candidate(shard.index) for shard, _ in batch if shard.primary is not None)
     primaries = {
-        shard.index: candidate.ordinal
-        for shard, _ in batch
-        if shard.primary is not None and (candidate := instance.switchover_candidate(shard.index)) is not None
+        candidate.shard: candidate.ordinal
+        for candidate in candidates
+        if candidate is not None and copy_flaw(instance, pods, candidate) is None
     }
     if primaries:
         return SwitchPrimaries(primaries)

@@ -21,7 +21,7 @@ from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
-from valkeyctl.kube.pods.state import read_failover_modes
+from valkeyctl.kube.pods.state import read_failover_modes, read_pod_states
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.kube.sentinels import sentinel_access_of
@@ -37,7 +37,15 @@ from valkeyctl.operations.primary.switchover import GroupLoop, SwitchoverStrateg
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
 from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.rollout.interim import has_temporary_replica
-from valkeyctl.operations.rollout.model import group_switchover_candidate
+from valkeyctl.operations.rollout.model import (
+    ObservedCluster,
+    ObservedGroup,
+    ObservedInstance,
+    Pods,
+    copy_flaw,
+    group_switchover_candidate,
+    rollout_pods,
+)
 from valkeyctl.operations.rollout.plan import describe_switchover
 from valkeyctl.operations.session import hold_update_lease, kube_client, read_published_state
 
@@ -116,11 +124,39 @@ def move_primaries(ref: InstanceRef, replicas: int, operation: Operation, *, is_
     """Switch each primary on a departing member over to one that remains. The caller must hold the Lease."""
     try:
         if is_cluster and (cluster := find_instance(ref, retry_s=_API_RETRY_S)):
+            _require_remaining_copies(ref, cluster, 1 + replicas)
             _move_cluster_primaries(cluster, 1 + replicas, operation)
         elif not is_cluster and (group := find_group(ref, retry_s=_API_RETRY_S)):
+            _require_remaining_copies(ref, group, 1 + replicas)
             _move_group_primary(group, 1 + replicas, operation)
     except DeadlineExceededError as error:
         raise _scale_in_blocked(ref, replicas, error.pending) from error
+
+
+def _require_remaining_copies(ref: InstanceRef, live: LiveInstance | LiveGroup, keep: int) -> None:
+    """Raise BlockedError if a shard would keep no good copy, because a remaining Pod or its PVC is being deleted.
+
+    The planners wait for a copy that only lags, but they do not observe Kubernetes.
+    """
+    pods = rollout_pods(read_pod_states(live.discovery, [m for m in live.spec.members if m.ordinal < keep]))
+    if not any(pod.terminating or pod.volume_terminating for pod in pods.values()):
+        return
+    if isinstance(live, LiveInstance):
+        instance = ObservedCluster(live.spec, live.observe())
+    else:
+        observed = live.observe()
+        instance = ObservedGroup(observed.spec, observed.view)
+    if cause := missing_copy(instance, pods):
+        raise _scale_in_blocked(ref, keep - 1, cause)
+
+
+def missing_copy(instance: ObservedInstance, remaining: Pods) -> str:
+    """Describe the first shard with data in which none of the `remaining` Pods is a good copy, or return "". Pure."""
+    for index, shard in instance.shards.items():
+        flaws = {member: copy_flaw(instance, remaining, member) for member in remaining if member.shard == index}
+        if not shard.takes_no_writes and all(flaws.values()):
+            return "; ".join(f"{member} {flaw}" for member, flaw in flaws.items())
+    return ""
 
 
 def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedError:

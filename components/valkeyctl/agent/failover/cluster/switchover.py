@@ -34,6 +34,9 @@ class ClusterShutdown(ShutdownSwitchover):
     """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
     _POLL_S = 0.05
 
+    def prepare_exit(self) -> None:
+        """Do nothing, because no fence can interrupt the shutdown of a cluster node."""
+
     def prepare_teardown(self) -> None:
         """Reset `shutdown-on-sigterm failover`. If the server keeps running, `ConfigSync` reverts that as drift."""
         with self._local.connect() as link:

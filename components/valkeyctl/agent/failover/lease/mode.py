@@ -122,6 +122,7 @@ class LeaseFailover(FailoverMode):
 
         `deadline` is a `time.monotonic` value. Returns immediately if the server is not a primary. A primary that is
         briefly unresponsive, as during the fork for a full sync, still counts as one while its fence is armed.
+        After a failure, it remains the primary until `prepare_shutdown`, so that no replica takes over too early.
         """
         began_at = time.monotonic()
         was_primary = False
@@ -139,13 +140,8 @@ class LeaseFailover(FailoverMode):
             was_primary = True
             self._controller.switchover_deadline = boot_time() + (deadline - now)
             self._wake.set()
-            if (
-                not self._controller.in_sync
-                and now - began_at > NO_REPLICA_TIMEOUT_S
-                and self._controller.demote_for_shutdown()
-            ):
+            if not self._controller.in_sync and now - began_at > NO_REPLICA_TIMEOUT_S:
                 return "switchover skipped: no replica is in sync"
-        self._controller.demote_for_shutdown()
         return "switchover failed: no replica was promoted in time"
 
     def prepare_shutdown(self) -> None:

@@ -55,6 +55,8 @@ def lease_failover(folder: Path, busy: BusyServer, fence: str) -> LeaseFailover:
 
 def switch_over(failover: LeaseFailover) -> None:
     assert failover.switch_over(time.monotonic() + 10.0) == "switchover skipped: no replica is in sync"
+    assert failover.is_primary, "a replica that is behind must not take over before the hook has waited for it"
+    failover.prepare_shutdown()
 
 
 @pytest.mark.parametrize(

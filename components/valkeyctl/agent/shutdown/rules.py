@@ -1,0 +1,102 @@
+"""The decision whether a primary whose Pod is terminating may switch over and stop. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from valkeyctl.agent.server.state import MAX_ACK_AGE_S, ServerState
+from valkeyctl.dataplane.copies import Copy, Flaw, flaw_of, is_good
+
+RESERVE_S = 20.0
+"""Seconds of the Pod's grace period that are left for a switchover and the shutdown if no replica connects."""
+EXIT_S = 5.0
+"""Seconds of the grace period that are left to report the loss if a replica does not catch up."""
+SAVE_S = 30.0
+"""Seconds that a server with a volume gets in addition, to save its data."""
+
+
+@dataclass(frozen=True)
+class ShardPods:
+    """The expected state of a shard in which one Pod is terminating.
+
+    Attributes:
+        wait_s: Seconds for which that Pod may wait for a replica to connect and sync.
+        catch_up_s: Seconds for which it may wait in all, while a replica is catching up.
+        replica_expected: Whether another member exists or will be created.
+        surviving: The addresses and host names of the members that exist and are not terminating, or None if unknown.
+        lacks_volume: Whether that Pod is known to have no volume.
+        switchover_possible: Whether a terminating peer may be switching over to that Pod, which has no volume.
+    """
+
+    wait_s: float
+    catch_up_s: float
+    replica_expected: bool
+    surviving: frozenset[str] | None
+    lacks_volume: bool = False
+    switchover_possible: bool = False
+
+    def copies(self, state: ServerState, offset: int) -> list[Copy]:
+        """Return the copies of the replicas that the primary in `state` lists, with their lag behind `offset`."""
+        return [
+            Copy(
+                # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
+                has_data=replica.offset > 0 or state.offset == 0,
+                lag_bytes=max(0, offset - replica.offset),
+                silent_s=replica.lag_s or 0,
+                pod_terminating=self.surviving is not None and replica.at.host not in self.surviving,
+            )
+            for replica in state.online_replicas
+        ]
+
+
+class Step(Enum):
+    """The next step of a primary that is about to stop."""
+
+    PROCEED = auto()
+    AWAIT_REPLICA = auto()
+    """Keep serving, because a pause helps no replica that is absent, silent or in a full sync."""
+    AWAIT_ACKNOWLEDGMENT = auto()
+    """Keep serving. A replica acknowledges once a second, so under load it may only seem to be behind."""
+    PAUSE_WRITES = auto()
+
+
+@dataclass(frozen=True)
+class Progress:
+    """The state of the wait.
+
+    Attributes:
+        checkpoint: The first poll since a replica is connected.
+        writes_paused: Whether writes were paused before the latest poll.
+        switchover_follows: Whether a switchover will transfer the writes that a good copy may still lack.
+    """
+
+    checkpoint: ServerState
+    writes_paused: bool
+    switchover_follows: bool
+
+
+def decide(state: ServerState, shard: ShardPods, progress: Progress) -> Step:
+    """Return the next step for the primary whose latest poll is `state`."""
+    connected = [copy for copy in shard.copies(state, state.offset) if flaw_of(copy) in (None, Flaw.BEHIND)]
+    if not connected:
+        return Step.AWAIT_REPLICA
+    if progress.writes_paused:
+        has_every_write = any(copy.lag_bytes == 0 for copy in connected)
+        return Step.PROCEED if has_every_write else Step.PAUSE_WRITES
+    if not progress.switchover_follows:
+        return Step.PAUSE_WRITES
+    if any(is_good(copy) for copy in shard.copies(state, progress.checkpoint.offset)):
+        return Step.PROCEED
+    is_acknowledgment_overdue = state.at - progress.checkpoint.at > MAX_ACK_AGE_S
+    return Step.PAUSE_WRITES if is_acknowledgment_overdue else Step.AWAIT_ACKNOWLEDGMENT
+
+
+def known_loss(state: ServerState, shard: ShardPods) -> str:
+    """Return why acknowledged writes are lost if the primary in `state` stops now, or "" if they may survive."""
+    lags = [copy.lag_bytes for copy in shard.copies(state, state.offset) if copy.has_data and not copy.pod_terminating]
+    if not lags:
+        return "its grace period ended before a replica had its data" if shard.lacks_volume else ""
+    if min(lags) == 0:
+        return ""
+    return f"its grace period ended while its best replica had not acknowledged {min(lags):,} bytes"
