@@ -876,11 +876,14 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
+    matchExpressions:
+    - key: valkeyctl/evictable
+      operator: DoesNotExist
     matchLabels:
       app.kubernetes.io/instance: catalog
       app.kubernetes.io/name: valkey
       valkeyctl/shard: '0'
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

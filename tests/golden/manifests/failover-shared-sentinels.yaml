@@ -254,10 +254,13 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
+    matchExpressions:
+    - key: valkeyctl/evictable
+      operator: DoesNotExist
     matchLabels:
       app.kubernetes.io/instance: carts
       app.kubernetes.io/name: valkey
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -276,10 +279,13 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
+    matchExpressions:
+    - key: valkeyctl/evictable
+      operator: DoesNotExist
     matchLabels:
       app.kubernetes.io/instance: orders
       app.kubernetes.io/name: valkey
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -808,10 +808,13 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
+    matchExpressions:
+    - key: valkeyctl/evictable
+      operator: DoesNotExist
     matchLabels:
       app.kubernetes.io/instance: queue
       app.kubernetes.io/name: valkey
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -215,10 +215,13 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
+    matchExpressions:
+    - key: valkeyctl/evictable
+      operator: DoesNotExist
     matchLabels:
       app.kubernetes.io/instance: carts
       app.kubernetes.io/name: valkey
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -582,10 +582,13 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
+    matchExpressions:
+    - key: valkeyctl/evictable
+      operator: DoesNotExist
     matchLabels:
       app.kubernetes.io/instance: cache
       app.kubernetes.io/name: valkey
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
