@@ -352,7 +352,7 @@ def test_loading_server_is_live_but_not_ready(pod: Pod) -> None:
 
 
 @core_on("9.1")
-def test_replica_is_ready_once_synced_and_stays_ready_without_primary(version: str, tmp_path: Path) -> None:
+def test_replica_is_ready_only_while_it_is_a_good_copy(version: str, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
     primary, replica = Pod(tmp_path / "a", version, b"hunter2"), Pod(tmp_path / "b", version, b"hunter2")
@@ -371,8 +371,7 @@ def test_replica_is_ready_once_synced_and_stays_ready_without_primary(version: s
         _eventually(replica.ready)
         primary.kill_all()
         _eventually(lambda: replica.client().info("replication")["master_link_status"] == "down")
-        time.sleep(1.5)  # wait for the agent's next poll
-        assert replica.ready(), "it may be the last copy"
+        _eventually(lambda: not replica.ready())
     finally:
         primary.kill_all()
         replica.kill_all()

@@ -23,7 +23,8 @@ class Readiness:
 
     def __init__(self, local: LocalMember, gate: StartupGate, lag: LagMeter) -> None:
         self._lag = lag
-        self._local, self._gate = local, gate
+        self._local = local
+        self._gate = gate
         self._disk_error = ""
         self._had_slots_at: float | None = None
 
