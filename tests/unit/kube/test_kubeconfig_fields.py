@@ -1,4 +1,4 @@
-"""Each kubeconfig field is honored for API requests and port-forwards, or refused by name."""
+"""Each field that kubectl knows is honored for API requests and port-forwards, or refused by name."""
 
 import threading
 import time
@@ -39,6 +39,11 @@ def test_impersonation_applies_to_requests_and_port_forwards(fake: FakeApi) -> N
     with serving(echo) as server:
         open_tunnel(api_for(server.url, **user), "valkey", "p", 6379, 5).close()
         assert server.sessions[0].headers.items() >= expected.items()
+
+
+def test_unknown_fields_are_ignored(fake: FakeApi) -> None:
+    """RKE writes `api-version` into the cluster entry."""
+    assert api_for(fake.url, {"api-version": "v1"}, comment="ci").items(PODS) == []
 
 
 def address_of(url: str) -> tuple[str, int]:
@@ -107,9 +112,7 @@ def test_server_without_a_scheme_uses_tls() -> None:
 @pytest.mark.parametrize(
     ("cluster", "user", "named"),
     [
-        ({"proxy_url": "http://a"}, {}, "proxy_url"),
         ({"proxy-url": "ftp://a"}, {}, "'ftp'"),
-        ({}, {"act-as": "ci"}, "act-as"),
         ({}, {"as-groups": ["a"]}, "as-groups"),
         ({}, {"exec": {"command": "login", "interactiveMode": "Always"}}, "interactiveMode"),
     ],

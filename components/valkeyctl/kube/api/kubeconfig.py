@@ -1,7 +1,8 @@
 """The API server and user, from a kubeconfig or a Pod's ServiceAccount.
 
 The rules are kubectl's, from which the `kubernetes` package deviates (ADR 0001): the files in $KUBECONFIG are merged,
-the first definition of a name wins, and a relative path is relative to the file that contains it.
+the first definition of a name wins, and a relative path is relative to the file that contains it. Unknown fields
+are ignored.
 """
 
 from __future__ import annotations
@@ -21,21 +22,6 @@ SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 # The key under which a cluster or user entry stores its kubeconfig's directory, for resolving relative paths.
 _BASE = "\0base"
-
-#: The fields of each kind of entry, all of which are honored. Responses are never compressed, so `disable-compression`
-#: always holds. Source: https://kubernetes.io/docs/reference/config-api/kubeconfig.v1/.
-_FIELDS = {
-    "cluster": (
-        *("server", "tls-server-name", "insecure-skip-tls-verify", "proxy-url", "disable-compression"),
-        *("certificate-authority", "certificate-authority-data"),
-    ),
-    "user": (
-        *("client-certificate", "client-certificate-data", "client-key", "client-key-data"),
-        *("token", "tokenFile", "username", "password", "auth-provider", "exec"),
-        *("as", "as-uid", "as-groups", "as-user-extra"),
-    ),
-    "context": ("cluster", "user", "namespace"),
-}
 
 
 @dataclass(frozen=True)
@@ -199,15 +185,8 @@ def _find_entry(documents: Sequence[Mapping[str, Any]], kind: str, name: object,
     return entries[str(name)]
 
 
-def _check_fields(origin: str, **entries: Mapping[str, Any]) -> None:
-    """Raise KubeconfigError for a field that would be ignored, because it may select another identity or route."""
-    for kind, entry in entries.items():
-        if unknown := sorted(str(key) for key in entry if key not in (*_FIELDS[kind], "extensions", _BASE)):
-            raise KubeconfigError(
-                f"{origin}: unsupported field in the {kind} entry: {', '.join(unknown)}",
-                remedy="Correct or remove the field.",
-            )
-    user = entries["user"]
+def _check_user(origin: str, user: Mapping[str, Any]) -> None:
+    """Raise KubeconfigError for a user entry that cannot be honored."""
     if not user.get("as") and (others := [key for key in ("as-uid", "as-groups", "as-user-extra") if user.get(key)]):
         raise KubeconfigError(f"{origin}: {others[0]} requires `as`", remedy="Set `as` to the user to impersonate.")
     if (user.get("exec") or {}).get("interactiveMode") == "Always":
@@ -226,7 +205,7 @@ def _select(documents: Sequence[Mapping[str, Any]], context: str | None, where: 
     cluster = _find_entry(documents, "cluster", context_entry.get("cluster"), where)
     user = _find_entry(documents, "user", context_entry["user"], where) if context_entry.get("user") else {}
     origin = f"context '{name}' of {where}"
-    _check_fields(origin, cluster=cluster, user=user, context=context_entry)
+    _check_user(origin, user)
     server = str(cluster.get("server") or "").rstrip("/")
     if not server:
         raise KubeconfigError(f"{origin}: cluster '{context_entry.get('cluster')}' has no server")
