@@ -94,7 +94,7 @@ def test_loop_applies_steps_until_done_and_returns_last_view() -> None:
     assert number == 3
     assert counter.observations == 4
     assert events[-1].done == ("add one",) * 3
-    assert events[0].text == "it is 0; applying 1 step"
+    assert events[0].text == "it is 0"
     assert [one.ready for one in events] == [False, False, False, True]
 
 

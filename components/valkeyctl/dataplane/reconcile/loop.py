@@ -250,7 +250,7 @@ class _Loop(Generic[ViewT, StepT]):
     def _summary(self, plan: Steps[StepT], view: ViewT) -> str:
         summary = self.work.summarize(view)
         if plan.actions:
-            return f"{summary}; applying {pluralize(len(plan.actions), 'step')}"
+            return summary
         first = plan.waits[0].describe() if plan.waits else ""
         others = len({wait.member for wait in plan.waits}) - 1
         more = f" (and {pluralize(others, 'more Pod')})" if others > 0 else ""
