@@ -62,7 +62,7 @@ if [ -f "stacks/Pulumi.$stack.yaml" ] && uses_local_backend && is_missing; then
   project=$(mktemp -d)
   trap 'rm -rf "$project"' EXIT
   mkdir "$project/stacks" "$project/state"
-  cp -R Pulumi.yaml __main__.py settings.py valkey_components valkeyctl policies "$project"
+  cp -R Pulumi.yaml __main__.py policies "$project"
   sed '/^encryptionsalt:/d' "stacks/Pulumi.$stack.yaml" >"$project/stacks/Pulumi.$stack.yaml"
   cd "$project"
   export PULUMI_BACKEND_URL="file://$project/state"
