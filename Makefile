@@ -4,13 +4,15 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 STACK ?= local
 PY := .venv/bin/python
+# Only the command line selects a user's cluster, never a variable that happens to be in the environment.
+CONTEXT_OPTION := $(if $(filter command%,$(origin CONTEXT)),--context "$$CONTEXT")
 # After `su` without a dash, PATH lacks the sbin folders, and dpkg refuses to run without them.
 ifeq ($(filter /usr/sbin,$(subst :, ,$(PATH))),)
 export PATH := $(PATH):/usr/local/sbin:/usr/sbin:/sbin
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help venv up down env status policy check format golden constraints docs site dist
+.PHONY: help venv require-root up down env status policy check format golden constraints docs site dist
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -18,14 +20,17 @@ help:  ## list the targets
 venv:  ## create or update the Python environment in .venv
 	@./dev/local/venv.sh
 
-up: venv  ## install the tools, start the local cluster and deploy the local stack
-	@$(PY) -m dev.local up --stack local
+require-root:
+	@./dev/local/require_root.sh
 
-down: venv  ## destroy the local stack and remove the local cluster
-	@$(PY) -m dev.local down
+up: $(if $(CONTEXT_OPTION),,require-root) venv  ## deploy the local stack to a new local cluster, or without root to CONTEXT=…
+	@$(PY) -m dev.local up --stack local $(CONTEXT_OPTION)
 
-env: venv  ## print the exports for a shell: eval "$$(make -s env)"
-	@$(PY) -m dev.local env
+down: venv  ## destroy the local stack and remove the local cluster, or destroy the stack in CONTEXT=…
+	@$(PY) -m dev.local down $(CONTEXT_OPTION)
+
+env: venv  ## print the exports for a shell: eval "$$(make -s env)"; accepts CONTEXT=…
+	@$(PY) -m dev.local env $(CONTEXT_OPTION)
 
 status: venv  ## show the instances on the cluster of KUBECONFIG, or on the local one; filter with STACK=…, select CONTEXT=…
 	@STACK='$(if $(filter command%,$(origin STACK)),$(STACK))' CONTEXT='$(if $(filter command%,$(origin CONTEXT)),$(CONTEXT))' PY='$(PY)' ./dev/local/status.sh

@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from . import environment, images, packages, paths, stack, tools
+from . import context, environment, images, next_steps, packages, paths, stack, tools
 from .cache import exclusive
 from .cluster import bring_up, faults, health, preflight, teardown
 from .cluster.cluster import Cluster, current
@@ -34,6 +34,10 @@ app.add_typer(node_app, name="node")
 LOCAL_STACK = "local"
 _EXIT_INTERRUPTED = 130  # typer's exit code for Ctrl-C
 _DISK_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
+ContextOption = Annotated[
+    str | None,
+    typer.Option("--context", metavar="NAME", help="Use this kubeconfig context instead of the local cluster."),
+]
 NodeArgument = Annotated[int, typer.Argument(metavar="N", help="Node number, 1 to 3.")]
 SourceArgument = Annotated[
     str, typer.Argument(metavar="A", help="A node (node1 or 1), control-plane, or api (the control plane except DNS).")
@@ -48,31 +52,46 @@ def up(
     stack_name: Annotated[
         str | None, typer.Option("--stack", metavar="NAME", help="Also run `pulumi up` on this stack.")
     ] = None,
+    context_name: ContextOption = None,
 ) -> None:
     """Create or repair the cluster, and install missing packages, tools and images. Safe to run again."""
     progress = Progress()
+    if context_name is not None:
+        _deploy_to_context(context.find(context_name), stack_name or LOCAL_STACK, progress)
+        return
     with _locked_cluster(progress) as cluster:
         packages.ensure(progress)
         if not cluster.layout.record.exists() and not cluster.cgroups.exists():
             preflight.check_privileges(cluster.cgroups, paths.cache_dir())
         built = tools.ensure(progress)
-        created = bring_up.ensure(cluster, built, images.ensure(progress), progress)
+        available = images.ensure(progress)
+        created = bring_up.ensure(cluster, built, available, progress)
         progress.log("The cluster is ready")
         variables = environment.merged(_exports(cluster, built))
         if created:
             stack.forget(stack_name or LOCAL_STACK, variables, progress)
         if stack_name is not None:
             stack.up(stack_name, variables, progress)
-            print(stack.how_to_connect(stack_name, variables), flush=True)
             stack.print_status(variables, stack_name)
+            if note := next_steps.image_note(available):
+                print(note)
+            print(next_steps.instructions(stack.outputs(stack_name, variables), None))
 
 
 @app.command()
 def down(
     stack_name: Annotated[str, typer.Option("--stack", metavar="NAME", help="Destroy this stack first.")] = LOCAL_STACK,
+    context_name: ContextOption = None,
 ) -> None:
-    """Delete the cluster, the IPv6-only cluster and their data, in any state. Cached tools and images are kept."""
+    """Delete the cluster, the IPv6-only cluster and their data, in any state. Cached tools and images are kept.
+
+    With --context, only destroy the stack there.
+    """
     progress = Progress()
+    if context_name is not None:
+        with _locked_context(context.find(context_name), progress) as variables:
+            stack.destroy(stack_name, variables, progress)
+        return
     _remove(stack_name, progress)
     os.environ[paths.IPV6_VARIABLE] = "1"
     if current().layout.state.exists() or current().cgroups.exists():
@@ -80,8 +99,11 @@ def down(
 
 
 @app.command()
-def env() -> None:
+def env(context_name: ContextOption = None) -> None:
     """Print the environment variables for kubectl and pulumi. Usage: eval "$(python -m dev.local env)"."""
+    if context_name is not None:
+        print(environment.as_shell(context.find(context_name).exports(tools.ensure_pulumi(Progress()))))
+        return
     cluster = current()
     _api_address(cluster)  # Fail before building any tools if there is no cluster.
     print(environment.as_shell(_exports(cluster, tools.ensure(Progress()))))
@@ -164,6 +186,23 @@ def heal(
             faults.heal(cluster, a, b)
 
 
+def _deploy_to_context(selected: context.Context, stack_name: str, progress: Progress) -> None:
+    context.require_alias(stack_name)
+    with _locked_context(selected, progress) as variables:
+        stack.up(stack_name, variables, progress)
+        stack.print_status(variables, stack_name)
+        print(next_steps.instructions(stack.outputs(stack_name, variables), selected.name))
+
+
+@contextmanager
+def _locked_context(selected: context.Context, progress: Progress) -> Generator[dict[str, str]]:
+    """Install Pulumi, and yield the process environment for the context while holding its command lock."""
+    progress.log(f"Using context {selected.name}, with the Pulumi state in {selected.state}")
+    message = "Another command is using the context; waiting for it to finish"
+    with exclusive(selected.state / "lock", on_wait=lambda: progress.log(message)):
+        yield environment.merged(selected.exports(tools.ensure_pulumi(progress)))
+
+
 @contextmanager
 def _locked_cluster(progress: Progress) -> Generator[Cluster]:
     """Yield the cluster while holding its command lock. Raises LocalError if this process is not root."""
@@ -180,7 +219,7 @@ def _require_root() -> None:
         raise LocalError(
             "this command requires root",
             cause="only root can create the namespaces, mounts and cgroups of the nodes",
-            fix="run the command as root",
+            fix="run the command as root; for a stack of `make up CONTEXT=…`, pass the same CONTEXT",
         )
 
 

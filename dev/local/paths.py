@@ -27,6 +27,11 @@ def state_dir() -> Path:
     return _base("XDG_STATE_HOME", ".local/state") / name
 
 
+def contexts_dir() -> Path:
+    """Return the directory that has one state directory for each context of `make up CONTEXT=…`."""
+    return _base("XDG_STATE_HOME", ".local/state") / "valkey-local-contexts"
+
+
 def builds_dir() -> Path:
     """Return the directory of built tools, which has one `<name>-<key>/` entry per tool and recipe."""
     return cache_dir() / "builds"

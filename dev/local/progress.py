@@ -24,15 +24,16 @@ class Progress:
 
     @contextmanager
     def step(self, text: str) -> Generator[None]:
-        """Log the start and end of a long operation, and a heartbeat every `HEARTBEAT_S` seconds.
+        """Log the start of a long operation. A terminal also shows its end, and a line every `HEARTBEAT_S` seconds.
 
         If the block raises, the step is logged as failed and the exception propagates.
         """
+        is_terminal = self._stream.isatty()
         started = time.monotonic()
         finished = threading.Event()
 
         def log_heartbeats() -> None:
-            while not finished.wait(HEARTBEAT_S):
+            while is_terminal and not finished.wait(HEARTBEAT_S):
                 self.log(f"{text}: {time.monotonic() - started:.0f} s so far")
 
         self.log(f"{text} …")
@@ -41,11 +42,10 @@ class Progress:
         try:
             yield
         except BaseException:
-            self._end(finished, heartbeat, f"{text}: failed after {time.monotonic() - started:.1f} s")
+            self.log(f"{text}: failed after {time.monotonic() - started:.1f} s")
             raise
-        self._end(finished, heartbeat, f"{text}: done in {time.monotonic() - started:.1f} s")
-
-    def _end(self, finished: threading.Event, heartbeat: threading.Thread, text: str) -> None:
-        finished.set()
-        heartbeat.join()
-        self.log(text)
+        finally:
+            finished.set()
+            heartbeat.join()
+        if is_terminal:
+            self.log(f"{text}: done in {time.monotonic() - started:.1f} s")

@@ -1,10 +1,11 @@
-"""`pulumi up` and `pulumi destroy` for a stack in the local backend, and connection instructions.
+"""`pulumi up` and `pulumi destroy` for a stack in the local backend.
 
 This module does not import the product. It runs the same commands as a user would, in the environment that `make env`
 prints. Every `environment` argument is a complete process environment (see `environment.merged`).
 """
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -22,7 +23,7 @@ DESTROY_TIMEOUT_S = 300.0
 def up(stack: str, environment: Mapping[str, str], progress: Progress) -> None:
     """Create the stack if needed and run `pulumi up`. Idempotent; resumes an interrupted update.
 
-    Pulumi's output goes to the terminal. Raises LocalError if pulumi fails or exceeds UP_TIMEOUT_S.
+    Raises LocalError if pulumi fails or exceeds UP_TIMEOUT_S.
     """
     _pulumi(["stack", "select", "--create", stack], environment, timeout_s=60, quiet=True)
     if _is_locked(stack, environment):
@@ -30,8 +31,7 @@ def up(stack: str, environment: Mapping[str, str], progress: Progress) -> None:
         # `python -m dev.local` command owns it.
         progress.log(f"The last update of stack {stack} was interrupted; releasing its lock and resuming")
         _pulumi(["cancel", "--yes", stack], environment, timeout_s=60, quiet=True)
-    with progress.step(f"pulumi up of stack {stack}"):
-        _pulumi(["up", "--yes", "--skip-preview", "--stack", stack], environment, timeout_s=UP_TIMEOUT_S)
+    _update("up", stack, environment, progress, timeout_s=UP_TIMEOUT_S)
 
 
 def destroy(stack: str, environment: Mapping[str, str], progress: Progress) -> None:
@@ -43,8 +43,7 @@ def destroy(stack: str, environment: Mapping[str, str], progress: Progress) -> N
         return
     if _is_locked(stack, environment):
         _pulumi(["cancel", "--yes", stack], environment, timeout_s=60, quiet=True)
-    with progress.step(f"pulumi destroy of stack {stack}"):
-        _pulumi(["destroy", "--yes", "--skip-preview", "--stack", stack], environment, timeout_s=DESTROY_TIMEOUT_S)
+    _update("destroy", stack, environment, progress, timeout_s=DESTROY_TIMEOUT_S)
 
 
 def forget(stack: str, environment: Mapping[str, str], progress: Progress) -> None:
@@ -66,33 +65,21 @@ def print_status(environment: Mapping[str, str], stack: str | None = None) -> No
     subprocess.run(command, cwd=CHECKOUT, env=dict(environment), check=False)
 
 
-def how_to_connect(stack: str, environment: Mapping[str, str]) -> str:
-    """Read the stack's outputs and return instructions for connecting to each instance."""
-    text = _pulumi(["stack", "output", "--json", "--stack", stack], environment, timeout_s=60, quiet=True)
-    return format_connections(json.loads(text))
+def outputs(stack: str, environment: Mapping[str, str]) -> dict[str, Any]:
+    """Return the stack's outputs. Raises LocalError."""
+    return json.loads(_pulumi(["stack", "output", "--json", "--stack", stack], environment, timeout_s=60, quiet=True))
 
 
-def format_connections(outputs: Mapping[str, Any]) -> str:
-    """Format connection instructions for each instance in the stack outputs."""
-    lines = ["", 'To use kubectl and pulumi with the local cluster:   eval "$(make -s env)"', ""]
-    for name, instance in sorted(outputs.items()):
-        if isinstance(instance, dict) and "secretName" in instance:
-            lines += _connection_lines(name, instance)
-    return "\n".join(lines)
+def _update(verb: str, stack: str, environment: Mapping[str, str], progress: Progress, *, timeout_s: float) -> None:
+    """Run `pulumi up` or `pulumi destroy`, with Pulumi's live display on a terminal.
 
-
-def _connection_lines(name: str, instance: Mapping[str, Any]) -> list[str]:
-    namespace, secret, key = instance["namespace"], instance["secretName"], instance["secretKey"]
-    # The cluster topology has one primary per shard; the others have one. An instance created paused has none.
-    pod = next(iter(instance.get("primaries", {}).values()), instance.get("primary"))
-    cli_command = f"  kubectl -n {namespace} exec -it {pod} -c server -- sh /etc/valkey/cli.sh"
-    return [
-        f"Instance {name}: reachable inside the cluster at {instance['endpoints']['uri']}",
-        *(("Open an authenticated valkey-cli session:", cli_command) if pod else ()),
-        f"Read the password from Secret {secret}:",
-        f"  kubectl -n {namespace} get secret {secret} -o jsonpath='{{.data.{key}}}' | base64 -d",
-        "",
-    ]
+    Elsewhere, Pulumi prints a line for each change of each resource's status. Only a failure shows those.
+    """
+    progress.log(f"pulumi {verb} of stack {stack} …")
+    arguments = [verb, "--yes", "--skip-preview", "--suppress-outputs", "--stack", stack]
+    output = _pulumi(arguments, environment, timeout_s=timeout_s, quiet=not sys.stdout.isatty())
+    summary = re.search(r"^(Diagnostics|Resources):$", output, re.MULTILINE)
+    print(output[summary.start() :] if summary else output, end="", flush=True)
 
 
 def _list_stacks(environment: Mapping[str, str]) -> list[str]:
@@ -111,7 +98,9 @@ def _is_locked(stack: str, environment: Mapping[str, str]) -> bool:
 
 
 def _pulumi(arguments: list[str], environment: Mapping[str, str], *, timeout_s: float, quiet: bool = False) -> str:
-    command = ["pulumi", *arguments, "--non-interactive"]
+    command = ["pulumi", *arguments]
+    if quiet:
+        command.append("--non-interactive")
     try:
         result = subprocess.run(
             command,
@@ -124,7 +113,9 @@ def _pulumi(arguments: list[str], environment: Mapping[str, str], *, timeout_s: 
         )
     except subprocess.TimeoutExpired as error:
         raise LocalError(
-            f"`{' '.join(command)}` timed out after {timeout_s:.0f} s", fix="run `make up` again to resume"
+            f"`{' '.join(command)}` timed out after {timeout_s:.0f} s",
+            cause=(error.stdout or b"").decode(errors="replace").strip(),
+            fix="run the command again to resume",
         ) from error
     if result.returncode:
         cause = f"{result.stdout}{result.stderr}".strip() if quiet else "see the output of pulumi above"

@@ -18,14 +18,19 @@ _STANDALONE = (host_tools.PULUMI, host_tools.ETCD, host_tools.COREDNS, host_tool
 
 
 @dataclass(frozen=True)
-class Tools:
-    """Absolute paths of all required binaries."""
+class PulumiTools:
+    """Absolute paths of the binaries that deploy a stack."""
 
     bin: Path
     """Directory of the built tools, to prepend to PATH. `pulumi` finds its language host there."""
-    pulumi: Path
     provider: Path
     """Pulumi's Kubernetes provider; see `toolchain.plugin.install`."""
+
+
+@dataclass(frozen=True)
+class Tools(PulumiTools):
+    """Absolute paths of the binaries that also run the local cluster."""
+
     kubectl: Path
     kube_apiserver: Path
     kube_controller_manager: Path
@@ -49,6 +54,15 @@ def ensure(progress: Progress) -> Tools:
     return _resolve_paths(found, needed)
 
 
+def ensure_pulumi(progress: Progress) -> PulumiTools:
+    """Find, download or compile only Pulumi, its language host and its provider. Otherwise like `ensure`."""
+    found = _find_host_tools()
+    needed = [recipe for recipe in _required_recipes(found) if recipe in recipes.PULUMI_TOOLS]
+    _download(_not_cached(needed), progress)
+    _build(_not_cached(needed), progress)
+    return PulumiTools(bin=_link_bin_dir(needed), provider=_provider(found))
+
+
 def present() -> Tools | None:
     """Return the same as `ensure`, or None if any tool would have to be built first."""
     found = _find_host_tools()
@@ -60,12 +74,9 @@ def _resolve_paths(found: dict[str, Path], needed: list[Recipe]) -> Tools:
     folder = _link_bin_dir(needed)
     # Prefer host tools over built ones. This matters for kubectl, which the Kubernetes build always includes.
     programs = {program: folder / program for recipe in needed for program in recipe.programs} | found
-    if recipes.PROVIDER in needed:
-        programs[recipes.PROVIDER.name] = build.entry_of(recipes.PROVIDER) / recipes.PROVIDER.name
     return Tools(
         bin=folder,
-        pulumi=programs["pulumi"],
-        provider=programs[recipes.PROVIDER.name],
+        provider=_provider(found),
         kubectl=programs["kubectl"],
         kube_apiserver=programs["kube-apiserver"],
         kube_controller_manager=programs["kube-controller-manager"],
@@ -76,6 +87,10 @@ def _resolve_paths(found: dict[str, Path], needed: list[Recipe]) -> Tools:
         coredns=programs["coredns"],
         kube_router=programs["kube-router"],
     )
+
+
+def _provider(found: dict[str, Path]) -> Path:
+    return found.get(recipes.PROVIDER.name) or build.entry_of(recipes.PROVIDER) / recipes.PROVIDER.name
 
 
 def _find_host_tools() -> dict[str, Path]:
@@ -149,7 +164,7 @@ def _build(missing: list[Recipe], progress: Progress) -> None:
 def _alternative(recipe: Recipe) -> str:
     """Return what the user can install so that the tool need not be compiled."""
     if recipe is recipes.PROVIDER:
-        return f"run `pulumi plugin install resource kubernetes {plugin.VERSION}`"
+        return f"run `pulumi plugin install resource kubernetes {recipes.REQUIRED_PROVIDER_VERSION}`"
     if recipe.packages:
         return "install micromamba, with access to conda-forge"
     # The language host is part of a Pulumi installation.

@@ -4,8 +4,10 @@
 set -eu
 cd "$(dirname "$0")/../.."
 
+# macOS has only shasum.
+checksum=$(sha256sum <constraints.txt 2>/dev/null || shasum -a 256 <constraints.txt)
 # The last word names the installation method. Change it to force a reinstall.
-want="$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])') $(sha256sum <constraints.txt) editable"
+want="$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])') $checksum editable"
 if [ "$(cat .venv/.made-from 2>/dev/null || true)" = "$want" ]; then
   exit 0
 fi
@@ -23,6 +25,11 @@ if [ "$(cat .venv/.made-from 2>/dev/null || true)" = "$want" ]; then
 fi
 if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
   # Debian ships these two modules in a separate package.
+  if [ "$(id -u)" != 0 ]; then
+    echo "error: python3 cannot create a virtual environment" >&2
+    echo "  fix:   install the package python3-venv" >&2
+    exit 1
+  fi
   echo "  installing Debian package python3-venv" >&2
   apt-get update -qq >/dev/null && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq python3-venv >/dev/null
 fi

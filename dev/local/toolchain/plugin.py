@@ -4,28 +4,26 @@ The provider is kept off PATH: Pulumi treats a plugin on PATH as a development b
 every preview and update.
 
 Pulumi requests the provider in exactly the version of the Python package pulumi-kubernetes, and finds it by the name
-of its directory. If the user has installed that release, it is used. Otherwise the provider that the recipe pins
-takes its place, although it may be older (ADR 0022).
+of its directory. If that release is neither installed nor downloadable, the compiled provider takes its place,
+although it may be older (ADR 0022).
 """
 
 import filecmp
-import importlib.metadata
 import os
 import shutil
 from pathlib import Path
 
 from ..cache import exclusive, make_once
-from ..paths import state_dir
-from .recipes import PROVIDER
+from ..paths import contexts_dir, state_dir
+from .recipes import PROVIDER, REQUIRED_PROVIDER_VERSION
 
-VERSION = importlib.metadata.version("pulumi-kubernetes")
-_FOLDER = f"resource-kubernetes-v{VERSION}"
+_FOLDER = f"resource-kubernetes-v{REQUIRED_PROVIDER_VERSION}"
 
 
 def installed() -> Path | None:
     """Return the provider from the user's own Pulumi home if the required version is installed, otherwise None."""
     home = Path(os.environ.get("PULUMI_HOME") or Path.home() / ".pulumi").expanduser()
-    if home.is_relative_to(state_dir()):
+    if home.is_relative_to(state_dir()) or home.is_relative_to(contexts_dir()):
         return None  # This is the local environment's Pulumi home, so install() put the plugin there.
     folder = home / "plugins" / _FOLDER
     # Pulumi keeps a .partial file next to a plugin directory until the installation completes.

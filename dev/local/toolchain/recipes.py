@@ -4,13 +4,14 @@ Versions are pinned in each tool's go.mod. A tool's cache key covers its go.mod,
 its recipe. Editing a Go comment, or renaming `Recipe`, `ModuleFile` or one of their fields, causes a rebuild.
 """
 
+import importlib.metadata
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..cache import cache_key
-from .releases import ARCH, Release
+from .releases import ARCH, SYSTEM, Release
 
 TOOLS = Path(__file__).resolve().parent.parent / "tools"
 """One directory per tool: go.mod, go.sum, and Go sources if the upstream module has no usable main package."""
@@ -19,6 +20,8 @@ PROVIDER_VERSION = "4.25.0"
 """Release of Pulumi's Kubernetes provider that the pinned commit belongs to. It is set here because the provider's Go
 module has no release version. It may be older than the Python package pulumi-kubernetes; see `plugin`.
 """
+REQUIRED_PROVIDER_VERSION = importlib.metadata.version("pulumi-kubernetes")
+"""Release of the provider that the Python package requests, and that is downloaded."""
 
 _STRIPPED = "-s -w"
 _KUBE_BASE = "k8s.io/component-base/version"
@@ -63,7 +66,7 @@ class Recipe:
     packages: tuple[str, ...] = field(default=(), repr=False, compare=False)
     """Packages on conda-forge with the same programs. They are tried first."""
     release: Release | None = field(default=None, repr=False, compare=False)
-    """The makers' build of the pinned version. It is preferred over compiling."""
+    """The makers' build. It is preferred over compiling."""
     cost_s: int = field(default=0, repr=False, compare=False)
     """Approximate seconds for an uncached build on two cores. The longest builds start first."""
 
@@ -137,7 +140,7 @@ PULUMI = Recipe(
     release=_github(
         "pulumi/pulumi",
         pinned("pulumi", _SDK),
-        f"pulumi-v{{version}}-linux-{ARCH.replace('amd64', 'x64')}.tar.gz",
+        f"pulumi-v{{version}}-{SYSTEM}-{ARCH.replace('amd64', 'x64')}.tar.gz",
         "pulumi-{version}-checksums.txt",
     ),
     cost_s=380,
@@ -160,8 +163,8 @@ PROVIDER = Recipe(
     ),
     release=_github(
         "pulumi/pulumi-kubernetes",
-        PROVIDER_VERSION,
-        "pulumi-resource-kubernetes-v{version}-linux-{arch}.tar.gz",
+        REQUIRED_PROVIDER_VERSION,
+        f"pulumi-resource-kubernetes-v{{version}}-{SYSTEM}-{ARCH}.tar.gz",
         "pulumi-kubernetes_{version}_checksums.txt",
     ),
     cost_s=960,
@@ -227,5 +230,6 @@ CERT_MANAGER = Recipe(
 )
 """cert-manager's controllers and CRDs. Only `make test-full` builds them."""
 
-TOOLS_TO_RUN = (PULUMI, LANGUAGE_HOST, PROVIDER, KUBERNETES, ETCD, COREDNS, KUBE_ROUTER)
+PULUMI_TOOLS = (PULUMI, LANGUAGE_HOST, PROVIDER)
+TOOLS_TO_RUN = (*PULUMI_TOOLS, KUBERNETES, ETCD, COREDNS, KUBE_ROUTER)
 ALL = (*TOOLS_TO_RUN, PAUSE, ACTIONLINT, CERT_MANAGER)

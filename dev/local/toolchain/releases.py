@@ -19,6 +19,8 @@ from ..errors import DownloadError
 
 ARCH = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
 """The host's architecture, as Go names it."""
+SYSTEM = platform.system().lower()
+"""The host's operating system, as Go names it: "linux" or "darwin"."""
 
 #: Short, because a firewall that drops packets delays the fallback by this long.
 _IDLE_TIMEOUT_S = 10.0

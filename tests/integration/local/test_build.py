@@ -29,7 +29,6 @@ def test_build_runs_once_and_is_cached(go: Go, capfd: pytest.CaptureFixture[str]
     assert os.access(folder / "pause", os.X_OK)
     output = capfd.readouterr().err
     assert "[1/1] Building pause …" in output
-    assert "[1/1] Building pause: done in " in output
     assert build.ensure(recipes.PAUSE, go, Progress(), label="again") == folder
     assert capfd.readouterr().err == ""
 

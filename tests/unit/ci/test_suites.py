@@ -51,6 +51,11 @@ def test_every_test_belongs_to_a_suite() -> None:
     assert [str(file) for file in files if marker_expressions(commands, file) not in complete] == []
 
 
+def test_unit_tests_report_before_any_tool_is_built() -> None:
+    assert make("test").stdout.startswith("tests/run.sh unit ")
+    assert "-m dev.local" not in make("test-unit").stdout
+
+
 def test_part_selects_a_single_suite() -> None:
     (command,) = pytest_commands("test-full", "PART=scaling")
     assert command[-1] == "tests/e2e/scaling"

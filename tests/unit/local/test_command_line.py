@@ -35,3 +35,16 @@ def test_make_adds_the_sbin_directories_to_path(path: str, expected: str) -> Non
         command, cwd=CHECKOUT, env={**clean, "PATH": path}, stdout=subprocess.PIPE, check=True
     ).stdout
     assert output.decode().strip() == expected
+
+
+@pytest.mark.parametrize(("system", "uid"), [("Linux", 1000), ("Darwin", 0)])
+def test_make_up_names_the_alternative_before_it_installs_anything(tmp_path: Path, system: str, uid: int) -> None:
+    for name, script in {"uname": f"echo {system}", "id": f"echo {uid}", "python3": "echo ran >&2; exit 1"}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    # A CONTEXT in the environment selects nothing.
+    env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "CONTEXT": "production"}
+    result = subprocess.run(["make", "up"], cwd=CHECKOUT, env=env, capture_output=True, text=True, check=False)
+    assert result.returncode != 0
+    assert result.stderr.startswith("error: ")
+    assert "make up CONTEXT=<name>" in result.stderr

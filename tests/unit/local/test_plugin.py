@@ -51,3 +51,9 @@ def test_provider_in_the_user_home_is_found_unless_partial(
     assert plugin.installed() == installed
     (tmp_path / "home" / "plugins" / f"{FOLDER}.partial").touch()
     assert plugin.installed() is None
+
+
+def test_downloaded_provider_has_the_version_under_which_it_is_installed() -> None:
+    assert PROVIDER.release is not None
+    assert PROVIDER.release.url.endswith(f"/v{REQUIRED['version']}")
+    assert f"-v{REQUIRED['version']}-" in PROVIDER.release.archive

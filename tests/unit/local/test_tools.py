@@ -63,12 +63,20 @@ def test_ensure_combines_host_tools_and_built_tools(host_bin: Path) -> None:
     found = tools.ensure(Progress())
     assert found == tools.ensure(Progress())
     assert found.kubectl == host_kubectl
-    assert found.pulumi == found.bin / "pulumi"
+    assert (found.bin / "pulumi").exists()
     assert found.kubelet.read_text() == "#!/bin/sh\necho 'built kubelet'\n"
     assert found.provider == build.entry_of(recipes.PROVIDER) / "pulumi-resource-kubernetes"
     names = {path.name for path in found.bin.iterdir()}
     assert "pulumi-resource-kubernetes" not in names
     assert {"pulumi-language-python", "pulumi-language-python-exec", "pulumi-resource-pulumi-python"} <= names
+
+
+@pytest.mark.usefixtures("host_bin")
+def test_existing_cluster_needs_only_pulumi(capsys: pytest.CaptureFixture[str]) -> None:
+    for recipe in recipes.PULUMI_TOOLS:
+        fake_build(recipe)
+    assert (tools.ensure_pulumi(Progress()).bin / "pulumi").exists()
+    assert capsys.readouterr().err == ""
 
 
 def test_other_stacks_are_listed_without_pulumi(tmp_path: Path) -> None:
