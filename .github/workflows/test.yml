@@ -26,9 +26,12 @@ jobs:
       - uses: actions/checkout@v5
       - id: setup
         uses: ./.github/actions/setup
-      - id: cluster
-        run: sudo --preserve-env env "PATH=$PATH" make local-cluster
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
+      # After the tests, so that the results of the unit tests wait for no build.
+      - id: cluster
+        name: Complete the cache
+        if: ${{ !cancelled() && steps.setup.outputs.cache-key != '' }}
+        run: sudo --preserve-env env "PATH=$PATH" make local-cluster down
       - name: Make the cache and the results readable
         if: always()
         run: sudo chown -R "$USER" "$RUNNER_TEMP" .
@@ -41,6 +44,33 @@ jobs:
       - uses: actions/upload-artifact@v4
         if: failure()
         with: {name: results, path: tests/.results, include-hidden-files: true}
+
+  # What a user runs, with no stand-in: kind, the official Pulumi and provider, and the public images.
+  # The runner includes kind and kubectl.
+  kind:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - uses: pulumi/actions@v6
+        with: {pulumi-version: ^3.272.0}
+      - run: pulumi plugin install resource kubernetes "$(grep -oP '^pulumi-kubernetes==\K\S+' constraints.txt)"
+      - run: kind create cluster --name valkey --wait 2m
+      - run: make up CONTEXT=kind-valkey
+      - name: Keep a key through a scale-out
+        shell: bash
+        run: |
+          eval "$(make -s env CONTEXT=kind-valkey)"
+          valkeyctl connect sessions --namespace valkey -- SET greeting hello
+          pulumi config set --path valkey:instances.sessions.shards 4
+          pulumi up --yes
+          pulumi preview --expect-no-changes
+          valkeyctl connect sessions --namespace valkey -- GET greeting | grep hello
+      - run: make down CONTEXT=kind-valkey
+      - if: failure()
+        run: kubectl --namespace valkey describe pods
 
   # The other jobs use the versions in constraints.txt, but pyproject.toml lets users install newer ones.
   newest-sdk:

@@ -1,5 +1,5 @@
 name: setup
-description: Install Python and Go, and restore the tools and images of the local cluster.
+description: Install Python, Go and micromamba, and restore the tools and images of the local cluster.
 
 outputs:
   cache-key:
@@ -13,6 +13,9 @@ runs:
       with: {python-version: "3.13"}
     - uses: actions/setup-go@v6
       with: {go-version: stable, cache: false}
+    # For conda-forge's builds, such as Valkey 9.0 in the part `versions`.
+    - uses: mamba-org/setup-micromamba@v2
+      with: {init-shell: none}
     # Entries in the cache carry a hash of their own inputs, so an older cache is safe to start from.
     - id: cache
       uses: actions/cache/restore@v4
