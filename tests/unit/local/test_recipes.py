@@ -59,7 +59,7 @@ def test_pulumi_and_its_language_host_pin_the_same_sdk() -> None:
 
 
 def test_docs_name_the_tested_provider_and_python_package() -> None:
-    checkout = recipes.TOOLS.parent.parent
+    checkout = recipes.TOOLS.parents[2]
     pins = (checkout / "constraints.txt").read_text().split()
     package = next(pin for pin in pins if pin.startswith("pulumi-kubernetes==")).partition("==")[2]
     guide = (checkout / "docs/how-to/use-components.md").read_text()
