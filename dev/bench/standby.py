@@ -151,7 +151,8 @@ def measure_product(sandbox: Sandbox) -> Sample:
     for name, other in (("east", ""), ("west", "east")):
         addresses[name] = deploy(name, other)["endpoints"]["external"]["rw"]["host"]
     return measure(
-        *addresses.values(),
+        addresses["east"],
+        addresses["west"],
         lambda: deploy("west", "east", enabled=False, promotionToken=deploy("east", "west")["promotionToken"]),
         baseline=False,
     )

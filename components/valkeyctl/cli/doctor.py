@@ -145,11 +145,12 @@ def _missing_permissions(api: Api, namespace: str, permissions: Mapping[str, Seq
             resource: {verb: pool.submit(_is_allowed, api, namespace, resource, verb) for verb in verbs}
             for resource, verbs in permissions.items()
         }
-    return [
-        f"{resource}: {', '.join(denied)}"
-        for resource, verbs in reviews.items()
-        if (denied := [verb for verb, allowed in verbs.items() if not allowed.result()])
-    ]
+    missing: list[str] = []
+    for resource, verbs in reviews.items():
+        denied = [verb for verb, allowed in verbs.items() if not allowed.result()]
+        if denied:
+            missing.append(f"{resource}: {', '.join(denied)}")
+    return missing
 
 
 def _is_allowed(api: Api, namespace: str, resource: str, verb: str) -> bool:

@@ -186,7 +186,8 @@ def _await_in_sync(instance: _ClusterPause | _GroupPause, engine: Engine, *, per
     shards = observed.without_primary
     pods = read_pod_states(instance.live.discovery, sorted(m for m in instance.members if m.shard in shards))
     safe = _safe_to_stop(instance.live, observed.view) if persistent else ()
-    if running := [pod.pod for pod in pods if pod.missing_labels or (pod.server_running and pod.member not in safe)]:
+    running = [pod.pod for pod in pods if pod.missing_labels or (pod.server_running and pod.member not in safe)]
+    if running:
         raise BlockedError(
             _CANNOT_PAUSE,
             where=instance.live.spec.instance,

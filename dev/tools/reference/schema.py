@@ -263,7 +263,8 @@ def _example(field: FieldInfo) -> Any:
         return typing.get_args(field.annotation)[-1]
     if model := nested_model(field):
         keys = list(model.model_fields.values())
-        return {key.alias: _example(key) for key in [key for key in keys if key.is_required()] or keys[:1]}
+        required = [key for key in keys if key.is_required()]
+        return {key.alias: _example(key) for key in required or keys[:1]}
     raise ValueError(f"the field {field.alias} needs `examples`")
 
 

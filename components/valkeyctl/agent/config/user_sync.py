@@ -113,7 +113,8 @@ class UserSync:
         """Store the hashes from the Secrets. A user keeps its passwords while its Secret has none of its keys."""
         stored = self._applied.hashes
         current = {user.name: self._secret_hashes(user) or stored.get(user.name, ()) for user in users if user.secret}
-        if (hashes := {name: digests for name, digests in current.items() if digests}) != stored:
+        hashes = {name: digests for name, digests in current.items() if digests}
+        if hashes != stored:
             self._applied.write_hashes(hashes)
 
     def _secret_hashes(self, user: UserSpec) -> tuple[str, ...]:

@@ -36,13 +36,15 @@ def pod_addresses(slices: Iterable[Object], domains: Mapping[str, str]) -> dict[
 
     `domains` maps a Service to its DNS name.
     """
-    return {
-        f"{endpoint['hostname']}.{domain}": endpoint["addresses"][0]
-        for one in slices
-        if (domain := domains.get(one["metadata"]["labels"][SERVICE_LABEL]))
-        for endpoint in one.get("endpoints") or ()
-        if endpoint.get("hostname")
-    }
+    addresses: dict[str, str] = {}
+    for endpoint_slice in slices:
+        domain = domains.get(endpoint_slice["metadata"]["labels"][SERVICE_LABEL])
+        if not domain:
+            continue
+        for endpoint in endpoint_slice.get("endpoints") or ():
+            if hostname := endpoint.get("hostname"):
+                addresses[f"{hostname}.{domain}"] = endpoint["addresses"][0]
+    return addresses
 
 
 class HostSync:

@@ -63,7 +63,8 @@ class ClusterRoleLabel:
         stagger_s = 0.5 * health.rank(self._environment.member)
         stable = self._healthy_since is not None and now - self._healthy_since >= FIRST_LABEL_DELAY_S + stagger_s
         changed = self._written is not None
-        return health.role if changed or stable or now - self._first_seen_at >= FIRST_LABEL_MAX_DELAY_S else None
+        overdue = now - self._first_seen_at >= FIRST_LABEL_MAX_DELAY_S
+        return health.role if changed or stable or overdue else None
 
 
 LABEL_CHECK_S = 15.0

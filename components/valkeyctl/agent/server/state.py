@@ -170,7 +170,9 @@ def in_sync_replicas(
 
     Replicas that have not acknowledged an offset for `max_lag_s` seconds are omitted.
     """
-    responsive = () if state.is_replica else (one for one in state.online_replicas if (one.lag_s or 0) < max_lag_s)
+    if state.is_replica:
+        return {}
+    responsive = (one for one in state.online_replicas if (one.lag_s or 0) < max_lag_s)
     return {member: one for one in responsive if (member := member_at(one.at.host)) is not None}
 
 

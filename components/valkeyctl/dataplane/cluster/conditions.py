@@ -145,12 +145,14 @@ def _no_open_slots(state: ClusterState) -> Condition:
 
 
 def _replicas_in_sync(state: ClusterState, shards: Sequence[Shard]) -> Condition:
-    behind = [
-        f"{node.member} is not in sync with {shard.primary.member if shard.primary else 'a primary'}"
-        for shard in shards
-        for node in shard.nodes
-        if node is not shard.primary and not (shard.primary and in_sync(node, shard.primary))
-    ]
+    behind: list[str] = []
+    for shard in shards:
+        primary = shard.primary
+        for node in shard.nodes:
+            if primary is None:
+                behind.append(f"{node.member} is not in sync with a primary")
+            elif node is not primary and not in_sync(node, primary):
+                behind.append(f"{node.member} is not in sync with {primary.member}")
     return _condition(state, "ReplicasInSync", behind, "NotInSync", "AllInSync")
 
 

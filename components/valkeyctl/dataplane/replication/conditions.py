@@ -119,11 +119,14 @@ def _source_linked(spec: ReplicationSpec, replica: ServerView | None) -> Conditi
 
 
 def _replicas_in_sync(state: ReplicationState, primary: ServerView | None) -> Condition:
-    behind = [
-        f"{member} is not in sync with {primary.member if primary else 'a primary'}"
-        for member, node in state.nodes.items()
-        if node is not primary and member in state.spec.members and not (primary and state.in_sync(node, primary))
-    ]
+    behind: list[str] = []
+    for member, node in state.nodes.items():
+        if node is primary or member not in state.spec.members:
+            continue
+        if primary is None:
+            behind.append(f"{member} is not in sync with a primary")
+        elif not state.in_sync(node, primary):
+            behind.append(f"{member} is not in sync with {primary.member}")
     if behind:
         return Condition("ReplicasInSync", Status.FALSE, "NotInSync", join_truncated(behind))
     missing = [str(member) for member in state.view.missing if member in state.spec.members]

@@ -168,7 +168,8 @@ def _most_advanced(state: ReplicationState, with_data: Sequence[ServerView]) -> 
     placed = newest if best_tier is Tier.CURRENT_STREAM else []
     leading = [node for node in placed if not any(state.has_more_data(other, node) for other in placed)]
     candidates = leading or with_data
-    if len(candidates) == 1 or (leading and all(_contains(state, a, b) for a in leading for b in leading)):
+    have_same_data = bool(leading) and all(_contains(state, a, b) for a in leading for b in leading)
+    if len(candidates) == 1 or have_same_data:
         return failover_target(candidates, state.candidate)
     if leading and (chosen := _newest_history(state, leading)) is not None:
         return chosen

@@ -520,8 +520,14 @@ def _one_line(text: object) -> str:
 
 def server_has_run(status: Object) -> bool:
     """Return whether a Pod status shows that the server container has ever started."""
-    servers = (c for c in status.get("containerStatuses") or [] if c.get("name") == SERVER_CONTAINER)
-    return any(c.get("restartCount") or c.get("lastState") or set(c.get("state") or {}) - {"waiting"} for c in servers)
+    for container in status.get("containerStatuses") or []:
+        if container.get("name") != SERVER_CONTAINER:
+            continue
+        has_run_before = container.get("restartCount") or container.get("lastState")
+        has_started = any(state != "waiting" for state in container.get("state") or {})
+        if has_run_before or has_started:
+            return True
+    return False
 
 
 def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery) -> View:

@@ -54,7 +54,10 @@ def _named(items: Iterable[Object] | None, name: str) -> Object:
 
 
 def _limit_of(container: Object) -> int | None:
-    return int(quantity(str(((container.get("resources") or {}).get("limits") or {}).get("memory") or 0))) or None
+    resources: Object = container.get("resources") or {}
+    limits: Object = resources.get("limits") or {}
+    limit = quantity(str(limits.get("memory") or 0))
+    return int(limit) or None
 
 
 def settings_by_shard(

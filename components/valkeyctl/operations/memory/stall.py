@@ -76,7 +76,8 @@ class WriteLoad:
 def describe_stall(loads: Mapping[Member, WriteLoad], limits: Mapping[Member, int | None]) -> str:
     """Return a warning about the longest stall if it exceeds `TOLERATED_STALL_S`, and otherwise "". Pure."""
     stalls = [(load.stall_s(limit), member) for member, load in loads.items() if (limit := limits.get(member))]
-    if not (long := sorted(one for one in stalls if one[0] > TOLERATED_STALL_S)):
+    long = sorted(one for one in stalls if one[0] > TOLERATED_STALL_S)
+    if not long:
         return ""
     stall_s, member = long[-1]
     load = loads[member]
@@ -108,7 +109,10 @@ def _measure(client: Client) -> WriteLoad | None:
     query = ("INFO", "server", "memory", "keyspace", "persistence", "replication")
     reply, config = raise_errors(client.execute([query, ("CONFIG", "GET", *LOAN_DIRECTIVES)]))
     first = parse_info(reply)
-    if first["role"] != "master" or (memory := parse_memory(first)) is None or memory.data < SMALL_BYTES:
+    if first["role"] != "master":
+        return None
+    memory = parse_memory(first)
+    if memory is None or memory.data < SMALL_BYTES:
         return None
     time.sleep(SAMPLE_S)
     second = parse_info(raise_errors(client.execute([query]))[0])

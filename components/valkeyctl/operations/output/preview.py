@@ -40,8 +40,10 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     yield from _describe_module_changes(olds.get("modules") or (), news.get("modules") or ())
     old, new = ({**(entry.get("live") or {}), **(entry.get("restart") or {})} for entry in (before, after))
     changed = sorted(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
+    live_before = before.get("live") or {}
+    live_after = after.get("live") or {}
     # A removed directive is classified by the old properties.
-    live = {name for name in changed if name in ((after if name in new else before).get("live") or {})}
+    live = {name for name in changed if name in (live_after if name in new else live_before)}
     hidden = {_VERSION_DEPENDENT_DIRECTIVE}
     limit = news.get("memory_limit")
     # The state of release 0.2 has no limit, so only a directive that follows it shows whether it changes.

@@ -251,7 +251,8 @@ def pods_left_after(
     poll = Poll("the Pods to stop", deadline, _POLL_S, operation)
     for _ in poll:
         pods = ((discovery.member_of(pod), pod["metadata"]["name"]) for pod in discovery.pods())
-        if not (left := {member: name for member, name in pods if member and member.shard < shards}):
+        left = {member: name for member, name in pods if member and member.shard < shards}
+        if not left:
             break
         deadline.record(discovery, Milestone.PODS_STOPPED, -len(left))
         # No total is shown, because some Pods may have stopped before the first poll.

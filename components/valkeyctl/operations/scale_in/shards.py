@@ -157,10 +157,9 @@ def _join_members(members: Collection[Member]) -> str:
 def _describe_data(state: ShardState) -> str:
     """Describe the slots or keys that the reachable nodes hold or are importing, or return "" if there are none."""
     nodes = state.reachable.items()
-    if owned := ", ".join(
-        f"{member} owns {pluralize(len(node.slots), 'slot')}" for member, node in nodes if node.slots
-    ):
-        return owned
+    owners = [f"{member} owns {pluralize(len(node.slots), 'slot')}" for member, node in nodes if node.slots]
+    if owners:
+        return ", ".join(owners)
     if state.migrating_slots:
         return f"it is importing {format_slots(state.migrating_slots)}"
     primaries = [(member, node) for member, node in nodes if node.role is Role.PRIMARY]

@@ -124,12 +124,12 @@ def _promotion_delay_s(state: StartupState) -> float:
     # `synced is False` means that the data is known to be stale, as when a full sync had begun.
     unfinished = state.me.data.kind is DataKind.NONE or state.me.synced is False
     has_synced = state.me.data.kind is DataKind.IN_MEMORY and not unfinished
-    if ahead := [
+    ahead = [
         status for member, status in state.peers.items() if _comes_first(state, ranking, member, has_synced=has_synced)
-    ]:
-        return (
-            state.timeouts.alive_s if unfinished or any(status.running for status in ahead) else state.timeouts.stuck_s
-        )
+    ]
+    if ahead:
+        waits_longer = unfinished or any(status.running for status in ahead)
+        return state.timeouts.alive_s if waits_longer else state.timeouts.stuck_s
     answered = 1 + len(state.peers)
     expected = len(state.members)
     if has_synced or (state.members and answered >= expected):
