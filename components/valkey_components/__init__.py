@@ -13,7 +13,6 @@ from collections.abc import Callable, Mapping
 from pulumi import ResourceOptions
 
 from valkeyctl.providers import Connection, Namespace
-from valkeyctl.providers.pulumi_compat import stop_without_traceback
 
 from . import input_types
 from .args.cluster import ClusterSettings
@@ -39,9 +38,6 @@ __all__ = [
     "create_instances",
 ]
 __all__ += input_types.__all__
-
-# On import, because the engine can refuse a resource before the program has declared its first component.
-stop_without_traceback()
 
 
 Instance = ValkeyCluster | ValkeyFailover | ValkeyReplica

@@ -7,7 +7,6 @@ The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 an
     log lines attached to a resource     engine address in argv, the Engine gRPC stub     warning
     more than four concurrent requests   the server's thread pool                         warning
     errors without a traceback           the name `traceback` in the server's module      warning
-    a stopped program without one        the executor's name, `grpc_error_to_exception`   warning
     state of an Output, and a new one    its `future` and related methods, constructor    error
     inputs of a provider resource        its attributes, the `getResource` invoke         error
 
@@ -27,18 +26,16 @@ import inspect
 import math
 import os
 import re
-import signal
 import socket
 import sys
 import threading
 import time
 import traceback
-import warnings
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from types import FrameType
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 import grpc
 import pulumi
@@ -108,50 +105,6 @@ def read_stack_config() -> tuple[dict[str, str], frozenset[str]]:
     `pulumi.Config` cannot list keys, so it cannot detect a misspelled one. `pulumi.runtime` exports these functions.
     """
     return pulumi.runtime.get_config_env(), frozenset(pulumi.runtime.get_config_secret_keys_env())
-
-
-def stop_without_traceback() -> None:
-    """Make the program fail without a traceback if the engine stops it, as it does after any refusal. Idempotent.
-
-    The engine fails the program's pending requests, and then sends SIGINT to its process group (`Cancel` in Pulumi's
-    source_eval.go, `Kill` in plugin.go). Both still raise an exception, so the program cleans up and never reports
-    completion. A program's own SIGINT handler is kept, and so is every process that Pulumi's executor does not run.
-    Logs a warning if the SDK has changed.
-    """
-    if not any(argument.endswith("pulumi-language-python-exec") for argument in sys.orig_argv):
-        return
-    is_main_thread = threading.current_thread() is threading.main_thread()
-    if is_main_thread and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, _interrupt_quietly)
-    for name in ("pulumi.runtime.settings", "pulumi.runtime.invoke"):
-        module = vars(sys.modules[name]) if name in sys.modules else {}
-        if convert := module.get("grpc_error_to_exception"):
-            module["grpc_error_to_exception"] = functools.partial(_convert_rpc_error, convert)
-        else:
-            cause = f"the Pulumi SDK has no {name}.grpc_error_to_exception"
-            pulumi.log.warn(str(PulumiCompatError("cannot hide Python tracebacks after a refusal", cause)))
-
-
-def _interrupt_quietly(_number: int, _frame: FrameType | None) -> NoReturn:
-    """Raise KeyboardInterrupt, and keep Python from reporting it and the coroutines that it leaves unfinished."""
-    sys.excepthook = sys.unraisablehook = _report_nothing
-    warnings.simplefilter("ignore", RuntimeWarning)
-    raise KeyboardInterrupt
-
-
-def _report_nothing(*_: object) -> None:
-    """Discard an exception."""
-
-
-def _convert_rpc_error(convert: Callable[[grpc.RpcError], Exception], error: grpc.RpcError) -> Exception:
-    """Return the SDK's exception for a failed request. Raises pulumi.RunError instead if the engine has stopped.
-
-    The executor prints only a RunError without a traceback, and an invoke would wrap a returned one in an Exception.
-    CANCELLED is the reply to a request that was waiting for a default provider.
-    """
-    if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED):
-        raise pulumi.RunError(str(convert(error))) from None
-    return convert(error)
 
 
 class OutputState(NamedTuple):

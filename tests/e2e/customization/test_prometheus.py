@@ -99,7 +99,7 @@ def test_preview_names_the_missing_crd(monitored: Monitored) -> None:
     result = monitored.without_crds
     assert result.code != 0
     assert all(fact in result.output for fact in ("monitoring.podMonitor", "Prometheus Operator")), result.output
-    assert "Traceback" not in result.output
+    result.assert_no_own_traceback()
 
 
 def test_objects_have_the_extra_labels(monitored: Monitored) -> None:

@@ -57,7 +57,7 @@ def test_racing_first_ups_form_one_cluster(sandbox: Sandbox, kube: Kube) -> None
     results = [stack.finish(run, expect=None) for stack, run in zip(stacks, runs, strict=True)]
     assert 0 in [result.code for result in results], results[0].output + results[1].output
     for result in results:
-        assert "Traceback" not in result.output
+        result.assert_no_own_traceback()
         assert result.code == 0 or re.search(r"is locked by|held|holds|conflict|already exists|changed", result.output)
     for stack in stacks:
         stack.up()

@@ -8,6 +8,7 @@ import atexit
 import compileall
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -91,6 +92,16 @@ class Result:
     def changes(self) -> dict[str, str]:
         """Return the operation per resource, omitting `same`."""
         return {name: op for name, op in self.log.operations().items() if op != "same"}
+
+    def assert_no_own_traceback(self) -> None:
+        """Assert that no provider printed a traceback, and the program only if the engine stopped it.
+
+        After a failed step, the engine fails the program's pending requests and sends SIGINT. The SDK may report either
+        with a traceback (ADR 5).
+        """
+        assert "pulumi/dynamic/__main__.py" not in self.output, self.output
+        stopped = re.search("KeyboardInterrupt|Exception: .*(context canceled|monitor has terminated)", self.output)
+        assert stopped or "Traceback" not in self.output, self.output
 
 
 class PulumiError(AssertionError):

@@ -131,7 +131,7 @@ def assert_refused(result: Result, *facts: str) -> None:
     """Assert that a Pulumi command failed without a traceback, and that its output contains each of `facts`."""
     output = " ".join(result.output.split())
     assert result.code != 0, result.output
-    assert "Traceback" not in output, result.output
+    result.assert_no_own_traceback()
     for fact in facts:
         assert fact in output, f"{fact!r} is missing from:\n{result.output}"
 

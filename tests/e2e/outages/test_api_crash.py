@@ -27,7 +27,7 @@ def test_scale_in_resumes_after_api_server_crash(sandbox: Sandbox, kube: Kube) -
         scaling.until(lambda mark: mark.startswith("say SlotAssignment") and "slots migrated" in mark)
         kill(running(Layout(state_dir()).id, "kube-apiserver"))
         interrupted = stack.finish(scaling, expect=None)
-        assert "Traceback" not in interrupted.output
+        interrupted.assert_no_own_traceback()
 
         assert local("up").code == 0
         stack.up()

@@ -213,7 +213,6 @@ def test_previous_release_cannot_destroy_the_stack(deployment: Deployment[Any], 
 
 
 def assert_refused(stack: Stack, old: Release, needed: Release, *command: str) -> None:
-    output = stack.run(*command, expect=-1).output
-    assert f"needs valkey-pulumi {'.'.join(needed.version.split('.')[:2])} or later" in output
-    # After a refusal, 0.2.0 prints a traceback if other resources are still registering.
-    assert old.version == "0.2.0" or "Traceback" not in output
+    result = stack.run(*command, expect=-1)
+    assert f"needs valkey-pulumi {'.'.join(needed.version.split('.')[:2])} or later" in result.output
+    result.assert_no_own_traceback()
