@@ -8,7 +8,8 @@ those features. It depends on:
 - the SDK's encoding of secrets and unknown values;
 - the `PULUMI_*` environment variables of the Python language host, only if an old CLI does not call `ConfigureStack`.
 
-`self_check` and the imports verify the first two at start-up.
+`self_check` and the imports verify the first two at start-up. Without them a rule could pass in silence, so the pack
+stops instead, and requirements.txt caps both SDKs.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class IncompatibleSdkError(Exception):
         super().__init__(
             "the policy pack cannot run with the installed versions of pulumi and pulumi-policy\n"
             f"  cause: {cause}\n"
-            "  fix:   install pulumi-policy 1.21, or adapt pulumi_compat.py in the policy pack to the installed version"
+            "  fix:   install the versions in the pack's requirements.txt, or adapt its pulumi_compat.py"
         )
 
 

@@ -72,7 +72,7 @@ jobs:
       - if: failure()
         run: kubectl --namespace valkey describe pods
 
-  # The other jobs use the versions in constraints.txt, but pyproject.toml lets users install newer ones.
+  # The other jobs use the versions in constraints.txt, and this one shows whether the caps in pyproject.toml can be raised.
   newest-sdk:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
@@ -82,9 +82,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
       - run: make venv
-      - run: >-
-          .venv/bin/uv pip install --python .venv/bin/python --requirements pyproject.toml --extra policy
-          --upgrade-package pulumi --upgrade-package pulumi-kubernetes --upgrade-package pulumi-policy
+      - run: .venv/bin/uv pip install --python .venv/bin/python --upgrade pulumi pulumi-kubernetes pulumi-policy
       - run: .venv/bin/python -m pytest -n auto tests/unit/{components,policies,providers,settings}
 
   list-parts:

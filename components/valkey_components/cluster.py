@@ -11,6 +11,7 @@ from pulumi import ResourceOptions
 
 from valkeyctl.kube.labels import CLUSTER, workload_name
 from valkeyctl.providers import ShardGuard, SlotAssignment
+from valkeyctl.providers.assignment_args import SlotAssignmentArgs
 from valkeyctl.providers.preflight import PreflightArgs
 
 from .args.cluster import ClusterArgs
@@ -66,7 +67,10 @@ class ValkeyCluster(ValkeyInstance):
             prerequisites = self._create_prerequisites(create_certificate(children, servers.args.tls))
             shards = [one for shard in range(servers.shards) for one in self._create_shard(shard, prerequisites)]
             assignment = SlotAssignment(
-                name, children.access.connection, servers.desired_state(), children.options(children.preflight, *shards)
+                name,
+                children.access.connection,
+                servers.assignment_args(),
+                children.options(children.preflight, *shards),
             )
             create_monitoring(children, servers, assignment)
 
@@ -99,26 +103,26 @@ class ClusterServers(Servers[ClusterArgs]):
         """Add the shards and their slots."""
         return replace(super().preflight_args(), shards=self.shards, slots=self.derive(self._slots))
 
-    def desired_state(self) -> dict[str, Any]:
+    def assignment_args(self) -> SlotAssignmentArgs:
         """Return the inputs of `SlotAssignment`."""
         args = self.args
         derive = self.derive
-        return {
-            **super().desired_state(),
-            "shards": args.shards,
-            "code_version": self.code.version,
-            "slots": derive(self._slots),
-            "node_timeout_ms": derive(lambda: node_timeout_ms(args)),
-            "takeover_after_s": derive(lambda: args.takeover.after_s if args.takeover else None),
-            "migration": derive(lambda: dict(args.migration)),
-            "primary_ordinals": derive(
+        return SlotAssignmentArgs(
+            servers=self._server_args(),
+            shards=args.shards,
+            code_version=self.code.version,
+            slots=derive(self._slots),
+            node_timeout_ms=derive(lambda: node_timeout_ms(args)),
+            takeover_after_s=derive(lambda: args.takeover.after_s if args.takeover else None),
+            migration=derive(lambda: dict(args.migration)),
+            primary_ordinals=derive(
                 lambda: {str(shard): ordinal for shard, ordinal in args.primary_ordinals.items()} or None
             ),
-            "spread_primaries": derive(lambda: list(args.scheduling.primary_axes) or None),
-            "prefer_ordinal_zero": derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
-            "automatic_switchover": derive(lambda: args.automatic_switchover),
-            "parallel_shards": derive(lambda: args.rollout.max_parallel_shards),
-        }
+            spread_primaries=derive(lambda: list(args.scheduling.primary_axes) or None),
+            prefer_ordinal_zero=derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
+            automatic_switchover=derive(lambda: args.automatic_switchover),
+            parallel_shards=derive(lambda: args.rollout.max_parallel_shards),
+        )
 
     def _slots(self) -> dict[str, str] | None:
         """Return the explicit slot layout, or None if the spec has none."""

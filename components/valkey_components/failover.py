@@ -21,6 +21,7 @@ from valkeyctl.kube.labels import (
     system_credentials,
     system_secret_name,
 )
+from valkeyctl.providers.assignment_args import PrimaryAssignmentArgs
 from valkeyctl.providers.preflight import PreflightArgs
 
 from .args.deferred import lazy
@@ -120,9 +121,9 @@ class FailoverServers(GroupServers[FailoverArgs]):
             sentinel_start=self.derive(self._sentinel_start),
         )
 
-    def desired_state(self) -> dict[str, Any]:
+    def assignment_args(self) -> PrimaryAssignmentArgs:
         """Return the inputs of `PrimaryAssignment`."""
-        return {**super().desired_state(), "sentinel": self.derive(self._sentinel)}
+        return replace(super().assignment_args(), sentinel=self.derive(self._sentinel))
 
     def sentinel_args(self) -> SentinelArgs:
         """Return the arguments of the instance's Sentinels. Image, storage and Pod settings default to the servers'."""

@@ -12,6 +12,7 @@ from pulumi import Alias, ResourceOptions
 from valkeyctl.kube.labels import FAILOVER, REPLICA, primary_service_name, replicas_service_name
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers import PrimaryAssignment
+from valkeyctl.providers.assignment_args import PrimaryAssignmentArgs
 from valkeyctl.providers.preflight import PreflightArgs
 
 from .args.replication import FailoverArgs, ReplicaArgs
@@ -69,7 +70,9 @@ class ValkeyReplicationGroup(ValkeyInstance):
             # The StatefulSets do not wait for each other's Pods. A pause scales the Sentinels first.
             workloads = create_workloads(children, servers, SHARD, prerequisites, *sentinel_workloads)
             last = children.options(children.preflight, *workloads, *sentinel_monitors)
-            assignment = PrimaryAssignment(servers.instance, children.access.connection, servers.desired_state(), last)
+            assignment = PrimaryAssignment(
+                servers.instance, children.access.connection, servers.assignment_args(), last
+            )
             create_monitoring(children, servers, assignment)
 
         self._set_outputs(assignment)
@@ -107,23 +110,23 @@ class GroupServers(Servers[GroupArgsT_co]):
         """Add the architecture, and the source that the instance follows."""
         return replace(super().preflight_args(), architecture=self.architecture, source=self.derive(self._source))
 
-    def desired_state(self) -> dict[str, Any]:
+    def assignment_args(self) -> PrimaryAssignmentArgs:
         """Return the inputs of `PrimaryAssignment`."""
         args = self.args
         derive = self.derive
-        return {
-            **super().desired_state(),
-            "architecture": self.architecture,
-            "primary_ordinal": derive(lambda: args.primary),
-            "switchover": derive(
+        return PrimaryAssignmentArgs(
+            servers=self._server_args(),
+            architecture=self.architecture,
+            primary_ordinal=derive(lambda: args.primary),
+            switchover=derive(
                 lambda: args.switchover and {"to": str(args.switchover.to), "token": args.switchover.token}
             ),
-            "automatic_failover_s": derive(lambda: args.lease_duration_s),
-            "min_replicas_to_write": derive(lambda: min_replicas_to_write(args)),
-            "source": derive(self._source),
-            "promotion_token": derive(lambda: args.standby and args.standby.promotion_token),
-            "zone_hints": derive(lambda: bool(args.networking.access.traffic_distribution) or None),
-        }
+            automatic_failover_s=derive(lambda: args.lease_duration_s),
+            min_replicas_to_write=derive(lambda: min_replicas_to_write(args)),
+            source=derive(self._source),
+            promotion_token=derive(lambda: args.standby and args.standby.promotion_token),
+            zone_hints=derive(lambda: bool(args.networking.access.traffic_distribution) or None),
+        )
 
     def _source(self) -> Mapping[str, Any] | None:
         """Return the `source` input of `PrimaryAssignment`, or None if the instance follows no source."""

@@ -26,6 +26,7 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
+from valkeyctl.providers.assignment_args import ServerArgs
 from valkeyctl.providers.preflight import PreflightArgs
 
 from .args.cluster import ClusterArgs
@@ -225,38 +226,38 @@ class Servers(Generic[ArgsT_co]):
             access=derive(lambda: access_input(args.networking.access, args.exposed_services)),
         )
 
-    def desired_state(self) -> dict[str, Any]:
-        """Return the inputs of `SlotAssignment` or `PrimaryAssignment` (see `AssignmentInputs`)."""
+    def _server_args(self) -> ServerArgs:
+        """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share."""
         args = self.args
         derive = self.derive
-        return {
-            "owner": self.identity.owner,
-            "namespace": args.namespace,
-            "instance": self.instance,
-            "replicas": args.replicas,
-            "port": CLIENT_PORT,
-            "cluster_domain": derive(lambda: args.networking.cluster_domain),
-            "credentials": self.credentials,
-            "timeout_s": derive(lambda: args.timeout_s),
-            "allow_data_loss": derive(lambda: args.allow_data_loss),
-            "persistent": derive(lambda: persists_data(args)),
-            "heal": derive(lambda: args.agent.heal),
-            "settings": derive(lambda: settings_input(args)),
-            "memory_limit": derive(lambda: memory_limit(args)),
-            "modules": derive(lambda: [module.path for module in args.modules or ()] or None),
-            "warnings": derive(lambda: configuration_warnings(args) or None),
-            "users": derive(lambda: encode(self.users)),
-            "connection_secrets": derive(lambda: encode(self.connection_secrets)),
-            "rotate": derive(lambda: args.auth.rotate),
-            "workload_revision": derive(self.revision),
-            "volumes": derive(lambda: workloads.volumes_of(args.persistence)),
-            "may_add_replica": derive(self._may_add_replica),
-            "version": derive(lambda: version_label(args.server_image)),
-            "paused": args.paused,
-            "access": derive(lambda: access_input(args.networking.access, args.exposed_services)),
-            "backup_location": derive(lambda: args.backup and location_of(args.backup.destination, self.instance)),
-            "bootstrap": derive(lambda: encode(bootstrap_input(self.instance, args))),
-        }
+        return ServerArgs(
+            owner=self.identity.owner,
+            namespace=args.namespace,
+            instance=self.instance,
+            replicas=args.replicas,
+            port=CLIENT_PORT,
+            cluster_domain=derive(lambda: args.networking.cluster_domain),
+            credentials=self.credentials,
+            timeout_s=derive(lambda: args.timeout_s),
+            allow_data_loss=derive(lambda: args.allow_data_loss),
+            persistent=derive(lambda: persists_data(args)),
+            heal=derive(lambda: args.agent.heal),
+            settings=derive(lambda: settings_input(args)),
+            memory_limit=derive(lambda: memory_limit(args)),
+            modules=derive(lambda: [module.path for module in args.modules or ()] or None),
+            warnings=derive(lambda: configuration_warnings(args) or None),
+            users=derive(lambda: encode(self.users)),
+            connection_secrets=derive(lambda: encode(self.connection_secrets)),
+            rotate=derive(lambda: args.auth.rotate),
+            workload_revision=derive(self.revision),
+            volumes=derive(lambda: workloads.volumes_of(args.persistence)),
+            may_add_replica=derive(self._may_add_replica),
+            version=derive(lambda: version_label(args.server_image)),
+            paused=args.paused,
+            access=derive(lambda: access_input(args.networking.access, args.exposed_services)),
+            backup_location=derive(lambda: args.backup and location_of(args.backup.destination, self.instance)),
+            bootstrap=derive(lambda: encode(bootstrap_input(self.instance, args))),
+        )
 
     def tls_input(self) -> dict[str, Any] | None:
         """Return the `tls` input of `Preflight` and `IssuedCertificate`."""

@@ -291,13 +291,6 @@ def input_keys() -> tuple[str, ...]:
     return tuple(json_key(field) for record in records for field in fields(record) if field.metadata != COMPUTED)
 
 
-def checked_inputs(inputs: Props) -> Props:
-    """Return the inputs of a resource unchanged. Raises TypeError if one is not among `input_keys`."""
-    if unexpected := sorted(inputs.keys() - set(input_keys())):
-        raise TypeError(f"unexpected inputs: {', '.join(unexpected)}; add a field to DesiredState or its subclass")
-    return inputs
-
-
 def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
     """Parse properties that are fully known and have passed `check`, which fills in a cluster's `layout`.
 

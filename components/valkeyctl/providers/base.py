@@ -5,23 +5,21 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any
+from typing import Any, ClassVar
 
 import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.errors import ApiError, ApiUnreachableError, KubeconfigError, KubeError
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import changed
 from valkeyctl.operations.session import client_of
 from valkeyctl.providers.pulumi_compat import (
-    PulumiCompatError,
-    engine,
     plain_props,
-    requested_urn,
-    start_provider_process,
 )
-from valkeyctl.providers.replace_guard import KnownConnections, KnownUrns
+from valkeyctl.providers.replace_guard import ResourceKey
+from valkeyctl.providers.run import Request, Run
 
 #: Properties of every dynamic resource that are secret in Pulumi's state. A kubeconfig contains keys and tokens.
 SECRET_OUTPUTS = ["kubeconfig"]
@@ -61,8 +59,6 @@ def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceO
 
 Props = dict[str, Any]
 
-connections, urns = KnownConnections(), KnownUrns()
-
 
 class Provider(dynamic.ResourceProvider):
     """Base provider. Subclasses implement the hooks below, which have the semantics of Pulumi's methods.
@@ -75,6 +71,8 @@ class Provider(dynamic.ResourceProvider):
 
     # The pickle holds only a class name, so making it secret would only add noise to every diff.
     serialize_as_secret_always: bool = False
+    #: Shared by all providers. The SDK unpickles them, so it cannot be an argument. Hooks use `Request.run`.
+    _run: ClassVar[Run] = Run()
     #: Whether an instance has exactly one such resource. If so, it must not exist under two URNs.
     one_per_instance: bool = False
     #: The inputs that make up the resource's ID.
@@ -83,118 +81,117 @@ class Provider(dynamic.ResourceProvider):
     replace_keys: tuple[str, ...] = ()
     update_keys: tuple[str, ...] = ()
 
-    def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Validate the inputs and return those to use. Also runs in a preview. A ValkeyctlError fails the check."""
         return news
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Return whether the resource needs an update or a replacement."""
         replaces = changed(olds, news, self.replace_keys)
         return dynamic.DiffResult(changes=bool(replaces or changed(olds, news, self.update_keys)), replaces=replaces)
 
-    def on_create(self, props: Props) -> dynamic.CreateResult:
+    def on_create(self, props: Props, request: Request) -> dynamic.CreateResult:
         """Create the resource as an update from nothing, which adopts objects that already exist."""
-        return dynamic.CreateResult("/".join(str(props[key]) for key in self.id_keys), self.on_update({}, props))
+        return dynamic.CreateResult(
+            "/".join(str(props[key]) for key in self.id_keys), self.on_update({}, props, request)
+        )
 
-    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
         """Return the observed state. Must not raise if it is unreachable, because that would make `destroy` fail."""
         return dynamic.ReadResult(id_, props)
 
-    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Update the resource and return its outputs. By default, only record the inputs."""
         return news
 
-    def on_delete(self, props: Props) -> None:
+    def on_delete(self, props: Props, request: Request) -> None:
         """Delete the resource. Must succeed if it is already gone."""
 
-    def configure(self, req: dynamic.ConfigureRequest) -> None:  # noqa: ARG002
-        """Set up and check the provider process. Pulumi calls this before any other method, and only in that process.
-
-        Raises PulumiCompatError if the installed SDK is unsafe to use.
-        """
-        start_provider_process()
+    def configure(self, req: dynamic.ConfigureRequest) -> None:
+        """Set up the provider process. Pulumi calls this before any other method, and only in that process."""
+        self._run.start()
 
     def check(self, _olds: Props, news: Props) -> dynamic.CheckResult:
         """Record that the program declares the resource, then call `on_check`."""
-        with engine().request_scope():
-            engine().record_check()
-            olds, news = plain_props(_olds), plain_props(news)
+        olds = plain_props(_olds)
+        news = plain_props(news)
+        with self._run.request(self._key(news)) as request:
+            request.run.connections.record_declared(olds, news)
+            request.run.resources.record_declared(request.key, request.urn, has_old_inputs=bool(olds))
             try:
-                connections.record_declared(olds, news)
-                urns.record_declared(type(self).__name__, requested_urn(), olds, news)
-                return dynamic.CheckResult(self.on_check(olds, news), [])
+                if self.one_per_instance and not olds:
+                    request.run.resources.refuse_move(request.key, request.urn)
+                return dynamic.CheckResult(self.on_check(olds, news, request), [])
             except ValkeyctlError as error:
                 return dynamic.CheckResult(news, [dynamic.CheckFailure("", error.render())])
 
     def diff(self, _id: str, _olds: Props, _news: Props) -> dynamic.DiffResult:
         """Call `on_diff`."""
-        with engine().request_scope():
-            return self.on_diff(plain_props(_olds), plain_props(_news))
+        olds = plain_props(_olds)
+        news = plain_props(_news)
+        key = self._key(news)
+        with self._run.request(key, in_refresh=self._run.resources.is_in_refresh(key)) as request:
+            return self.on_diff(olds, news, request)
 
     def create(self, props: Props) -> dynamic.CreateResult:
         """Call `on_create`."""
-        with engine().request_scope():
-            return self.on_create(plain_props(props))
+        with self._run.request(self._key(props)) as request:
+            return self.on_create(plain_props(props), request)
 
     def read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Record that the resource is in Pulumi's state, then call `on_read`."""
-        with engine().request_scope():
-            engine().record_read()
-            if self.one_per_instance:
-                urns.record_read(type(self).__name__, requested_urn(), props)
-            return self.on_read(id_, plain_props(props))
+        with self._run.request(self._key(props), in_refresh=True) as request:
+            request.run.resources.record_read(request.key, request.urn)
+            return self.on_read(id_, plain_props(props), request)
 
     def update(self, _id: str, _olds: Props, _news: Props) -> dynamic.UpdateResult:
         """Call `on_update`."""
-        with engine().request_scope():
-            return dynamic.UpdateResult(self.on_update(plain_props(_olds), plain_props(_news)))
+        with self._run.request(self._key(_news)) as request:
+            return dynamic.UpdateResult(self.on_update(plain_props(_olds), plain_props(_news), request))
 
     def delete(self, _id: str, _props: Props) -> None:
         """Call `on_delete`, unless a replacement of the resource has adopted the same objects (ADR 0007).
 
-        Raises PulumiCompatError if the URN is unknown, and ChangeRefusedError if the program may still declare the
-        objects.
+        Raises ChangeRefusedError or PulumiCompatError if the program may still declare the objects.
         """
-        with engine().request_scope():
-            kind, urn = type(self).__name__, requested_urn()
-            if not urn:
-                raise PulumiCompatError(
-                    f"refusing to delete {_id}: its objects may belong to a replacement that is in use",
-                    "the URN of the resource cannot be determined from Pulumi's request",
-                )
-            props = connections.with_working_connection(plain_props(_props))
-            if urns.is_replaced_by_itself(kind, urn, props):
+        props = self._run.connections.with_working_connection(plain_props(_props))
+        with self._run.request(self._key(props)) as request:
+            if request.run.resources.is_replaced_by_itself(request.key, request.urn):
                 return
-            urns.refuse_ambiguous_replacement(kind, urn, props)
             if self.one_per_instance:
-                urns.refuse_deletion(kind, urn, props)
-            if _is_abandoned(props):
-                engine().info(f"removed only from Pulumi's state: the cluster is unreachable ({DELETE_UNREACHABLE})")
+                request.run.resources.refuse_deletion(request.key)
+            if _is_abandoned(props, request.run):
+                request.engine.info(
+                    f"removed only from Pulumi's state: the cluster is unreachable ({DELETE_UNREACHABLE})"
+                )
                 return
             try:
-                self.on_delete(props)
+                self.on_delete(props, request)
             except KubeError as error:
                 if _may_be_gone(error):
                     advice = f"If the cluster no longer exists, run `{DELETE_UNREACHABLE}=true pulumi destroy`."
                     error.remedy = f"{error.remedy} {advice}".lstrip()
                 raise
 
+    def _key(self, props: Props) -> ResourceKey:
+        return ResourceKey.of(type(self).__name__, props)
 
-def read_object(id_: str, props: Props, path: str) -> dynamic.ReadResult:
+
+def read_object(id_: str, props: Props, path: str, engine: Engine) -> dynamic.ReadResult:
     """Return the result of `read` for a resource that is the object at `path`."""
     try:
         return dynamic.ReadResult(None if client_of(props).find(path) is None else id_, props)
     except ValkeyctlError as error:
-        engine().warn(str(error))
+        engine.warn(str(error))
         return dynamic.ReadResult(id_, props)
 
 
-def _is_abandoned(props: Props) -> bool:
+def _is_abandoned(props: Props, run: Run) -> bool:
     """Return whether this is a destroy with `DELETE_UNREACHABLE`, and the API server is unusable.
 
     An update never qualifies: after a brief outage, it would delete a shard that its guard has not checked.
     """
-    if os.environ.get(DELETE_UNREACHABLE) != "true" or urns.has_declarations:
+    if os.environ.get(DELETE_UNREACHABLE) != "true" or run.resources.has_declarations:
         return False
     try:
         client_of(props).get("/version")

@@ -8,7 +8,7 @@ from valkeyctl.operations.preflight.tls import check_issued_certificate
 from valkeyctl.operations.props import CONNECTION_KEYS, changed
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 
 class IssuedCertificateProvider(Provider):
@@ -16,16 +16,16 @@ class IssuedCertificateProvider(Provider):
 
     update_keys = ("namespace", "instance", "tls", *CONNECTION_KEYS)
 
-    def on_check(self, olds: Props, news: Props) -> Props:
+    def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Validate a certificate that was issued for the same inputs, so that a preview reports a failed renewal."""
         if olds and not changed(olds, news, self.update_keys):
-            change = Change.of(olds, news, engine())
+            change = Change.of(olds, news, request.engine)
             check_issued_certificate(change)
         return news
 
-    def on_update(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Wait for the certificate and validate it. Read-only. Raises like `await_issued_certificate`."""
-        await_issued_certificate(Change.of(olds, news, engine()))
+        await_issued_certificate(Change.of(olds, news, request.engine))
         return news
 
 

@@ -9,12 +9,13 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, owners
 from valkeyctl.operations.session import client_of
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.bundle.archive import code_files, digest_of
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,20 +48,20 @@ class PodCodeProvider(Provider):
 
     id_keys = ("namespace", "family")
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change if an input changed or the ConfigMap has drifted. Only warns if the API request fails."""
         replaces = changed(olds, news, ("namespace", "family"))
         if replaces or changed(olds, news, ("digest", "owner", "labels", *CONNECTION_KEYS)):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        if drifted := _has_drifted(olds | news):
-            engine().log_planned(f"restore ConfigMap {news['config_map']}, which was deleted or changed")
+        if drifted := _has_drifted(olds | news, request.engine):
+            request.engine.log_planned(f"restore ConfigMap {news['config_map']}, which was deleted or changed")
         return dynamic.DiffResult(changes=drifted, replaces=[])
 
-    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
         """Record whether the ConfigMap has drifted. The resource stays in the state, for the sake of older versions."""
-        return dynamic.ReadResult(id_, {**props, "drifted": _has_drifted(props)})
+        return dynamic.ReadResult(id_, {**props, "drifted": _has_drifted(props, request.engine)})
 
-    def on_update(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Write this version, and delete unused ones. Idempotent. Raises ValkeyctlError if the digest is wrong."""
         files = code_files(news.get("texts") or {}, news.get("bundle"))
         if digest_of(files) != news["digest"]:
@@ -71,10 +72,10 @@ class PodCodeProvider(Provider):
             )
         store = _store(olds, news, retry_s=WRITE_RETRY_S)
         store.write(news["config_map"], files, news["labels"])
-        store.delete_unused(engine(), keep=news["config_map"])
+        store.delete_unused(request.engine, keep=news["config_map"])
         return {**news, "drifted": False}
 
-    def on_delete(self, props: Props) -> None:
+    def on_delete(self, props: Props, request: Request) -> None:
         """Delete all versions. Idempotent."""
         _store({}, props).delete_all()
 
@@ -84,12 +85,12 @@ def _store(olds: Props, news: Props, *, retry_s: float = 0.0) -> CodeStore:
     return CodeStore(api, news["namespace"], news["family"], owners(olds, news))
 
 
-def _has_drifted(outputs: Props) -> bool:
+def _has_drifted(outputs: Props, engine: Engine) -> bool:
     """Return whether the ConfigMap lacks the recorded content, or the last known result if it cannot be read."""
     try:
         return digest_of(_store({}, outputs).read(outputs["config_map"])) != outputs["digest"]
     except ValkeyctlError as error:
-        engine().warn(str(error))
+        engine.warn(str(error))
         return bool(outputs.get("drifted"))
 
 

@@ -6,7 +6,7 @@ from valkeyctl.operations.backup.upgrade import try_destination
 from valkeyctl.operations.props import instance_ref_of
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 
 class BackupDestinationProvider(Provider):
@@ -15,9 +15,9 @@ class BackupDestinationProvider(Provider):
     #: Only new settings cause a test, so that an outage of the storage blocks no other update.
     update_keys = ("namespace", "instance", "settings")
 
-    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Test the destination in a Job. Idempotent. Raises like `Backups.check_destination`."""
-        try_destination(instance_ref_of(news), engine())
+        try_destination(instance_ref_of(news), request.engine)
         return news
 
 

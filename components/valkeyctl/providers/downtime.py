@@ -12,15 +12,15 @@ from valkeyctl.operations.downtime import is_pending, stop_and_resume
 from valkeyctl.operations.props import is_unknown
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 
 class DowntimeProvider(Provider):
     """The provider of Downtime. Pulumi pickles it by reference, so its import path must not change."""
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:  # noqa: ARG002
+    def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change unless the existing Pods are known to need none. `Preflight` previews the downtime."""
-        if engine().in_refresh:
+        if request.in_refresh:
             return dynamic.DiffResult(changes=False)
         with suppress(ValkeyctlError):  # The update reports the error if it persists.
             if not is_unknown(news):
@@ -28,9 +28,9 @@ class DowntimeProvider(Provider):
                 return dynamic.DiffResult(changes=is_pending(desired))
         return dynamic.DiffResult(changes=True)
 
-    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Stop the Pods if they conflict with the inputs. Resumable. Raises like `stop_and_resume`."""
-        stop_and_resume(Change.of({}, news, engine()))
+        stop_and_resume(Change.of({}, news, request.engine))
         return news
 
 

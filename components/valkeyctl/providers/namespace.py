@@ -16,7 +16,7 @@ from valkeyctl.operations.namespaces import delete_namespace, ensure_namespace, 
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown
 from valkeyctl.operations.session import client_of
 from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 
 class NamespaceProvider(Provider):
@@ -25,7 +25,7 @@ class NamespaceProvider(Provider):
     id_keys = replace_keys = ("namespace",)
     update_keys = ("owner", "added_metadata", *CONNECTION_KEYS)
 
-    def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Reject a reference to Sentinels that do not exist, or that this run would delete with their owner.
 
         The referencing instance would have no failover. Raises BlockedError.
@@ -48,35 +48,40 @@ class NamespaceProvider(Provider):
                 )
         return news
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Also warn about the data of each instance that was removed from the stack.
 
         This resource does so because a preview calls no provider for a deletion, and Pulumi does not mention data.
         """
-        result = super().on_diff(olds, news)
+        result = super().on_diff(olds, news, request)
         for instance, data in () if result.replaces else _removed_instances(news).items():
-            engine().log_planned(f"delete {instance}, which is no longer in the stack: {data}", warn=True)
+            request.engine.log_planned(f"delete {instance}, which is no longer in the stack: {data}", warn=True)
         return result
 
-    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
-        return read_object(id_, props, path_of("v1", "namespaces", None, props["namespace"]))
+        return read_object(id_, props, path_of("v1", "namespaces", None, props["namespace"]), request.engine)
 
-    def on_update(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Create the namespace if it is missing, and otherwise update its owner and metadata. Idempotent."""
         ref = instance_ref_of(news)
         previous = [str(olds["owner"])] if olds.get("owner") else []
         api = client_of(news, retry_s=WRITE_RETRY_S)
         ensure_namespace(
-            api, ref.namespace, ref.owner, engine(), previous=previous, previous_metadata=olds.get("added_metadata")
+            api,
+            ref.namespace,
+            ref.owner,
+            request.engine,
+            previous=previous,
+            previous_metadata=olds.get("added_metadata"),
         )
         return news
 
-    def on_delete(self, props: Props) -> None:
+    def on_delete(self, props: Props, request: Request) -> None:
         """Delete the namespace if this stack owns it and nothing in it must be kept. Otherwise log the reason."""
         ref = instance_ref_of(props)
-        if message := delete_namespace(client_of(props), ref.namespace, ref.owner, engine()):
-            engine().info(message)
+        if message := delete_namespace(client_of(props), ref.namespace, ref.owner, request.engine):
+            request.engine.info(message)
 
 
 def _lacks_sentinels(props: Props, owner: str) -> bool:

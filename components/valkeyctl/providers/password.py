@@ -15,10 +15,11 @@ from valkeyctl.kube.api.objects import owner_of, path_of
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.kube.secrets import check_secret_owner, ensure_passwords, has_key
 from valkeyctl.operations.auth.rotation import PasswordRotation, is_rotation_due
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown, owners
 from valkeyctl.operations.session import client_of
 from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 
 class PasswordProvider(Provider):
@@ -27,31 +28,31 @@ class PasswordProvider(Provider):
     id_keys = replace_keys = ("namespace", "secret_name")
     update_keys = ("keys", "owner", "labels", "client_secret", "rotate", *CONNECTION_KEYS)
 
-    def on_check(self, olds: Props, news: Props) -> Props:
+    def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Reject an existing Secret of another owner, as early as the preview."""
         if not is_unknown(news) and (secret := _read_secret(news)) is not None:
             check_secret_owner(secret, *owners(olds, news))
         return news
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change if an input changed or the Secret is not up to date. Only warns if the API request fails."""
-        result = super().on_diff(olds, news)
+        result = super().on_diff(olds, news, request)
         if not result.replaces and not is_unknown(news):
             try:
-                result.changes = self.is_outdated(_read_secret(news), news) or result.changes
+                result.changes = self.is_outdated(_read_secret(news), news, request.engine) or result.changes
             except ValkeyctlError as error:
-                engine().warn(str(error))
+                request.engine.warn(str(error))
         return result
 
-    def is_outdated(self, secret: dict[str, Any] | None, props: Props) -> bool:
+    def is_outdated(self, secret: dict[str, Any] | None, props: Props, engine: Engine) -> bool:
         """Return whether the Secret lacks a password."""
         return not all(has_key(secret, key) for key in props["keys"])
 
-    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
-        return read_object(id_, props, _path_of(props))
+        return read_object(id_, props, _path_of(props), request.engine)
 
-    def on_update(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Generate the password unless the Secret already has the key. Idempotent.
 
         Raises OwnershipError if the Secret has another owner, and SecretMissingError if running servers use a password
@@ -60,7 +61,7 @@ class PasswordProvider(Provider):
         _generate_missing(olds, news)
         return news
 
-    def on_delete(self, props: Props) -> None:
+    def on_delete(self, props: Props, request: Request) -> None:
         """Delete the Secret unless it has another owner. Idempotent."""
         secret = _read_secret(props)
         if secret is not None and owner_of(secret) == props["owner"]:
@@ -120,32 +121,32 @@ class Password(dynamic.Resource, module="valkey", name="Password"):
 class SystemPasswordsProvider(PasswordProvider):
     """The provider of SystemPasswords. Pulumi pickles it by reference, so its import path must not change."""
 
-    def is_outdated(self, secret: dict[str, Any] | None, props: Props) -> bool:
+    def is_outdated(self, secret: dict[str, Any] | None, props: Props, engine: Engine) -> bool:
         """Return whether the Secret lacks a password or a rotation is due, and log the planned change."""
-        if super().is_outdated(secret, props):
-            engine().log_planned(f"generate the missing passwords of Secret {props['secret_name']}")
+        if super().is_outdated(secret, props, engine):
+            engine.log_planned(f"generate the missing passwords of Secret {props['secret_name']}")
             return True
         if due := is_rotation_due(secret, props.get("rotate")):
             system_users = SENTINEL_SET_USERS if props.get("sentinels") else INSTANCE_USERS
             users = [*([DEFAULT] if props.get("client_secret") else []), *system_users]
             # The Sentinels' `default` is not the user that applications authenticate as.
             where = "Sentinels" if props.get("sentinels") else "servers"
-            engine().log_planned(f"rotate the {where}' passwords of {', '.join(users)}")
+            engine.log_planned(f"rotate the {where}' passwords of {', '.join(users)}")
         return due
 
-    def on_update(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Generate missing passwords, and rotate all of them if the token is new. Idempotent and resumable.
 
         Raises OwnershipError if the Secret has another owner, and otherwise as `PasswordRotation.rotate`.
         """
-        rotation = _rotation_of(news)
+        rotation = _rotation_of(news, request.engine)
         if _generate_missing(olds, news):
             rotation.adopt_regenerated()
         rotation.rotate(news.get("rotate"))
         return news
 
 
-def _rotation_of(props: Props) -> PasswordRotation:
+def _rotation_of(props: Props, engine: Engine) -> PasswordRotation:
     ref = instance_ref_of(props)
     return PasswordRotation(
         client_of(props, retry_s=WRITE_RETRY_S),
@@ -154,7 +155,7 @@ def _rotation_of(props: Props) -> PasswordRotation:
         target=str(props["target"]),
         sentinels=bool(props.get("sentinels")),
         client_secret=props.get("client_secret") or None,
-        engine=engine(),
+        engine=engine,
     )
 
 

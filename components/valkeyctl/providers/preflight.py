@@ -21,14 +21,12 @@ from valkeyctl.operations.preflight.lost import is_lost
 from valkeyctl.operations.preflight.preview import preview
 from valkeyctl.operations.preparation.sequence import prepare_creation, prepare_update
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
-from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
-from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
+from valkeyctl.providers.run import Request
 
 T = TypeVar("T")
 
-#: Whether `Preflight` has planned a downtime in this run, by the instance's owner annotation. The resources that would
-#: preview a rolling update then skip that: none takes place, and they could not connect to the old Pods.
-has_downtime: dict[str, bool] = {}
 _UPDATE_KEYS = (
     "owner",
     "former_owners",
@@ -65,63 +63,64 @@ class PreflightProvider(Provider):
 
     one_per_instance = True
 
-    def on_check(self, olds: Props, news: Props) -> Props:
+    def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Reject unsupported or unsafe changes, as early as the preview, and add what the checks observe.
 
         Those are inputs rather than only outputs, because Pulumi previews the outputs as equal to the checked inputs.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
-        change = _change(olds, news)
+        change = _change(olds, news, request)
         observed = chain.check(change)
         if observed is None:
             observed = {key: olds[key] for key in ("mutations", "restricted_endpoints") if key in olds}
         else:
-            has_downtime[change.new.owner] = change.new.credentials_until_downtime is not None
+            request.run.has_downtime[change.new.owner] = change.new.credentials_until_downtime is not None
         inputs = {key: value for key, value in news.items() if key not in ("provider_id", "job_templates")}
         return {**inputs, "former_owners": list(change.new.former_owners), **observed}
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change if an input changed, or a resize, scale-in, pause or resume is pending. Log the steps.
 
         A new namespace or instance name is a replacement. An unknown one is not: `check` refuses it if it differs.
         """
         replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
-        if not replaces and not is_unknown(news):
-            differs |= preview(_change(olds, news))
-        return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
+        if replaces or is_unknown(news):
+            return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
+        has_pending_steps = preview(_change(olds, news, request))
+        return dynamic.DiffResult(changes=differs or has_pending_steps, replaces=[])
 
-    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
         """Record whether the instance is lost."""
         if (outputs := parse_preflight(props)).lost is not None:
             props = {**props, "lost": is_lost(outputs)}
         return dynamic.ReadResult(id_, props)
 
-    def on_create(self, props: Props) -> dynamic.CreateResult:
+    def on_create(self, props: Props, request: Request) -> dynamic.CreateResult:
         """Repeat the ownership and certificate checks, and prepare the objects for the first write."""
-        change = _change({}, props)
+        change = _change({}, props, request)
         chain.run(chain.CREATE, change)
         prepare_creation(change)
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", _outputs(props, change))
 
-    def on_update(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Repeat the checks of `on_create`, and prepare the servers for a scale-in, pause or resume."""
-        change = _change(olds, news)
+        change = _change(olds, news, request)
         chain.run(chain.UPDATE, change)
         prepare_update(change)
         return _outputs(news, change)
 
-    def on_delete(self, props: Props) -> None:
+    def on_delete(self, props: Props, request: Request) -> None:
         """Delete what remains of the instance after all its other resources are gone, except for PVCs. Idempotent."""
-        delete_leftovers(_change({}, props))
+        delete_leftovers(_change({}, props, request))
 
 
 def _outputs(news: Props, change: Change) -> Props:
     return {**news, "lost": False} if change.new.has_servers else news
 
 
-def _change(olds: Props, news: Props) -> Change:
-    return Change.of(olds, news, engine(), is_in_state=urns.is_in_state(requested_urn()))
+def _change(olds: Props, news: Props, request: Request) -> Change:
+    return Change.of(olds, news, request.engine, is_in_state=request.run.resources.is_in_state(request.key))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -213,8 +212,8 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     """The first resource of an instance, on which all others depend. It rejects unsafe changes before any write.
 
     The checks run in `check` during the preview. `create` and `update` repeat the ownership and certificate checks just
-    before the first write. The resource also creates the status ConfigMap, the desired-state ConfigMap and the Lease,
-    which `pulumi up` and the agents share outside Pulumi's Kubernetes provider. It is deleted last, and removes them.
+    before the first write, and then run the preparations. Those create the ConfigMaps and the Lease that `pulumi up`
+    and the agents share, and resize, scale in or pause. The resource is deleted last, and removes what is left over.
 
     Attributes:
         larger_claims: The size of each existing PVC that is larger than the spec, by name. See `claim_size`.

@@ -6,7 +6,7 @@ from valkeyctl.operations.props import CONNECTION_KEYS, instance_ref_of
 from valkeyctl.operations.teardown import wait_for_pods_to_stop
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 
 class PrerequisiteGuardProvider(Provider):
@@ -15,9 +15,9 @@ class PrerequisiteGuardProvider(Provider):
     replace_keys = ("namespace", "instance")
     update_keys = CONNECTION_KEYS
 
-    def on_delete(self, props: Props) -> None:
+    def on_delete(self, props: Props, request: Request) -> None:
         """Wait for the Pods of a destroyed instance to stop, as long as they make progress. Idempotent."""
-        wait_for_pods_to_stop(instance_ref_of(props), engine())
+        wait_for_pods_to_stop(instance_ref_of(props), request.engine)
 
 
 class PrerequisiteGuard(InstanceResource, module="valkey", name="PrerequisiteGuard"):

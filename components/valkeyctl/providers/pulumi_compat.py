@@ -3,7 +3,7 @@
 The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 and pulumi-kubernetes 4.34):
 
     needed                               internal that provides it                        if it is missing
-    URN of the current request           local `request` in the server's stack frame      error
+    URN of the current request           local `request` in the server's stack frame      warning
     log lines attached to a resource     engine address in argv, the Engine gRPC stub     warning
     more than four concurrent requests   the server's thread pool                         warning
     errors without a traceback           the name `traceback` in the server's module      warning
@@ -11,8 +11,10 @@ The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 an
     inputs of a provider resource        its attributes, the `getResource` invoke         error
 
 "The server" is `python -m pulumi.dynamic`, the process in which Pulumi runs dynamic providers. Its internals are
-checked by `start_provider_process`; those of the program's process are checked on first use, before the first resource
-that needs them is registered. A unit test fails if another module uses any of them.
+checked by `Run.start`; those of the program's process are checked on first use, before the first resource that needs
+them is registered. A unit test fails if another module uses any of them.
+
+Not all of these are cosmetic, so pyproject.toml caps the SDK's version (ADR 0005).
 """
 
 from __future__ import annotations
@@ -33,7 +35,6 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import ContextVar
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -57,8 +58,6 @@ _PROBE_INTERVAL_S = 0.25
 _WATCH_INTERVAL_S = 0.5
 #: How long an orphaned provider waits for running requests to stop before it exits anyway.
 _ORPHAN_GRACE_S = 60.0
-
-_URN: ContextVar[str] = ContextVar("urn", default="")
 
 
 class PulumiCompatError(ValkeyctlError, pulumi.RunError):
@@ -217,23 +216,76 @@ async def _is_known(value: asyncio.Future[Any]) -> bool:
     return not pulumi.contains_unknowns(await value)
 
 
-class PulumiEngine(Engine):
-    """Client of the Pulumi engine: logs against the current resource, and detects that the CLI has exited.
+class EngineConnection:
+    """The provider process's connection to the Pulumi engine: sends log lines, and detects that the CLI has exited.
 
     `pulumi.log` has no engine connection in a provider process, and nothing ends that process when the CLI is killed
-    (ADR 0005). With `address` None, the engine counts as alive and messages go to standard error. Thread-safe.
+    (ADR 0005). Thread-safe.
     """
 
-    def __init__(self, address: str | None) -> None:
+    def __init__(self, address: str) -> None:
         """Prepare a client for the engine at `host:port`; connects on first use. Raises PulumiCompatError."""
         self._address = address
-        self._log_client = _LogClient(address) if address else None
         self._lock = threading.Lock()
         self._probed_at = float("-inf")
         self._alive = True
         self._running_requests = 0
-        self._refreshed: set[str] = set()
-        self._last_progress: dict[str, str] = {}
+        try:
+            proto = importlib.import_module("pulumi.runtime.proto")
+            self._log_request = proto.LogRequest
+            self._log = proto.EngineStub(grpc.insecure_channel(address)).Log
+            self._log_request(severity="INFO", message="", urn="", ephemeral=False)  # Raises for an unknown field.
+        except (ImportError, AttributeError, ValueError) as error:
+            raise PulumiCompatError(
+                "cannot show progress, or stop when the Pulumi CLI is killed", f"the `Log` RPC has changed: {error}"
+            ) from error
+
+    def log(self, message: str, severity: str, urn: str, *, ephemeral: bool) -> None:
+        """Send a log line. Ignores errors, because a lost line must not abort the operation."""
+        request = self._log_request(severity=severity, message=message, urn=urn, ephemeral=ephemeral)
+        with contextlib.suppress(grpc.RpcError):
+            self._log(request, timeout=_CALL_TIMEOUT_S)
+
+    def alive(self) -> bool:
+        """Return whether the engine still accepts connections. Probes at most four times per second."""
+        with self._lock:
+            now = time.monotonic()
+            if self._alive and now - self._probed_at >= _PROBE_INTERVAL_S:
+                self._probed_at = now
+                self._alive = _accepts_connections(self._address)
+            return self._alive
+
+    @contextlib.contextmanager
+    def serving(self) -> Generator[None, None, None]:
+        """Wrap a request, so that `exit_when_orphaned` waits for it."""
+        with self._lock:
+            self._running_requests += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._running_requests -= 1
+
+    def exit_when_orphaned(self) -> None:
+        """Block until the CLI has exited and the running requests have stopped, then exit the process."""
+        Poll("the Pulumi CLI to exit", math.inf, _WATCH_INTERVAL_S).until(lambda: not self.alive())
+        Poll("requests to stop", _ORPHAN_GRACE_S, _WATCH_INTERVAL_S / 5).until(lambda: not self._running_requests)
+        # The server's main thread waits forever, and sys.exit would end only this thread.
+        os._exit(0)
+
+
+class PulumiEngine(Engine):
+    """The Pulumi engine as one request uses it.
+
+    Without a `connection`, the engine counts as alive and messages go to standard error. Without a `urn`, Pulumi shows
+    them under the stack instead of the resource.
+    """
+
+    def __init__(self, connection: EngineConnection | None, urn: str = "", *, in_refresh: bool = False) -> None:
+        self._connection = connection
+        self._urn = urn
+        self._in_refresh = in_refresh
+        self._last_progress: str | None = None
 
     def log_planned(self, line: str, *, warn: bool = False) -> None:
         """Log a planned change, as a warning if `warn` is set.
@@ -241,10 +293,12 @@ class PulumiEngine(Engine):
         A refresh compares with the previous inputs, and the preview that follows it reports the real plan. Its lines
         therefore go to the debug log.
         """
-        if self.in_refresh:
+        if self._in_refresh:
             self.debug(f"drift: {line}")
+        elif warn:
+            self.warn(f"to do: {line}")
         else:
-            (self.warn if warn else self.info)(f"to do: {line}")
+            self.info(f"to do: {line}")
 
     def debug(self, message: str) -> None:
         """Log a line that only `pulumi --debug` shows."""
@@ -260,91 +314,27 @@ class PulumiEngine(Engine):
 
     def progress(self, message: str) -> None:
         """Show a progress line, which the next one replaces, unless it is shown already."""
-        if self._last_progress.get(_URN.get()) != message:
-            self._last_progress[_URN.get()] = message
+        if self._last_progress != message:
+            self._last_progress = message
             self._log(message, "INFO", ephemeral=True)
-
-    def alive(self) -> bool:
-        """Return whether the engine still accepts connections. Probes at most four times per second."""
-        if self._address is None:
-            return True
-        with self._lock:
-            now = time.monotonic()
-            if self._alive and now - self._probed_at >= _PROBE_INTERVAL_S:
-                self._probed_at = now
-                self._alive = _accepts_connections(self._address)
-            return self._alive
 
     def check_interrupted(self) -> None:
         """Raise ReconcileInterruptedError if the CLI has exited.
 
         The result would be lost, and another `up` may have started.
         """
-        if not self.alive():
+        if self._connection is not None and not self._connection.alive():
             raise ReconcileInterruptedError(
                 "the Pulumi CLI has exited",
                 remedy="Run `pulumi up` again; it resumes where it stopped. "
                 "If the stack is locked, run `pulumi cancel` first.",
             )
 
-    def record_read(self) -> None:
-        """Record a `read` of the current resource. Until its `check`, a `diff` belongs to the refresh."""
-        self._refreshed.add(_URN.get())
-
-    def record_check(self) -> None:
-        """Record a `check` of the current resource, which ends its refresh."""
-        self._refreshed.discard(_URN.get())
-
-    @property
-    def in_refresh(self) -> bool:
-        """Whether the current request belongs to a refresh, whose `diff` compares with the previous inputs."""
-        return bool(_URN.get()) and _URN.get() in self._refreshed
-
-    @contextlib.contextmanager
-    def request_scope(self) -> Generator[None, None, None]:
-        """Wrap a provider method: sets `requested_urn`, and makes `exit_when_orphaned` wait for the method."""
-        with self._lock:
-            self._running_requests += 1
-        token = _URN.set(_find_request_urn() or "")
-        try:
-            yield
-        finally:
-            _URN.reset(token)
-            with self._lock:
-                self._running_requests -= 1
-
-    def exit_when_orphaned(self) -> None:
-        """Block until the CLI has exited and the running requests have stopped, then exit the process."""
-        Poll("the Pulumi CLI to exit", math.inf, _WATCH_INTERVAL_S).until(lambda: not self.alive())
-        Poll("requests to stop", _ORPHAN_GRACE_S, _WATCH_INTERVAL_S / 5).until(lambda: not self._running_requests)
-        # The server's main thread waits forever, and sys.exit would end only this thread.
-        os._exit(0)
-
     def _log(self, message: str, severity: str, *, ephemeral: bool) -> None:
-        if self._log_client is None:
+        if self._connection is None:
             sys.stderr.write(f"{message}\n")
         else:
-            self._log_client.send(message, severity, ephemeral=ephemeral)
-
-
-class _LogClient:
-    """The engine's `Log` RPC."""
-
-    def __init__(self, address: str) -> None:
-        try:
-            proto = importlib.import_module("pulumi.runtime.proto")
-            self._request, self._log = proto.LogRequest, proto.EngineStub(grpc.insecure_channel(address)).Log
-            self._request(severity="INFO", message="", urn="", ephemeral=False)  # Raises for an unknown field.
-        except (ImportError, AttributeError, ValueError) as error:
-            raise PulumiCompatError(
-                "cannot show progress, or stop when the Pulumi CLI is killed", f"the `Log` RPC has changed: {error}"
-            ) from error
-
-    def send(self, message: str, severity: str, *, ephemeral: bool) -> None:
-        request = self._request(severity=severity, message=message, urn=_URN.get(), ephemeral=ephemeral)
-        # A lost log line must not abort the operation.
-        with contextlib.suppress(grpc.RpcError):
-            self._log(request, timeout=_CALL_TIMEOUT_S)
+            self._connection.log(message, severity, self._urn, ephemeral=ephemeral)
 
 
 def _accepts_connections(address: str) -> bool:
@@ -358,39 +348,18 @@ def _accepts_connections(address: str) -> bool:
         return False
 
 
-_engine = PulumiEngine(None)
+def adapt_server() -> list[PulumiCompatError]:
+    """Adapt Pulumi's server to our providers, and return an error for each feature that is unavailable. Idempotent.
 
-
-def engine() -> PulumiEngine:
-    """Return the engine client of this process. It has no address until `start_provider_process` has run."""
-    return _engine
-
-
-def requested_urn() -> str:
-    """Return the URN of the resource whose request this thread serves, or "" if it cannot be determined."""
-    return _URN.get()
-
-
-@functools.cache
-def start_provider_process() -> None:
-    """Adapt Pulumi's server to our providers, connect to the engine, and check each internal that this needs.
-
-    Call it on a thread that serves a request. Runs once per process, unless it fails. Logs a warning for each feature
-    that is unavailable. Raises PulumiCompatError if URNs are unavailable, because no delete would be safe (ADR 0007).
+    Call it on a thread that serves a request.
     """
     missing: list[PulumiCompatError] = []
-    for step in (_hide_tracebacks, _enlarge_thread_pool, _connect_to_engine):
+    for step in (_hide_tracebacks, _enlarge_thread_pool, _check_request_urn):
         try:
             step()
         except PulumiCompatError as error:
             missing.append(error)
-    if _find_request_urn() is None:
-        raise PulumiCompatError(
-            "cannot determine the URN of a resource, so a replacement cannot be distinguished from a deletion",
-            "the server for dynamic providers has no `request.urn` on its call stack",
-        )
-    for error in missing:
-        engine().warn(str(error))
+    return missing
 
 
 def parse_engine_address(arguments: Sequence[str]) -> str | None:
@@ -405,16 +374,17 @@ def parse_engine_address(arguments: Sequence[str]) -> str | None:
     return None
 
 
-def _connect_to_engine() -> None:
-    global _engine  # noqa: PLW0603 - the process has exactly one engine
+def connect_to_engine() -> EngineConnection:
+    """Connect to the engine, and make this process exit after it. Raises PulumiCompatError."""
     address = parse_engine_address(sys.argv[1:])
     if address is None:
         raise PulumiCompatError(
             "cannot show progress, or stop when the Pulumi CLI is killed",
             "the Pulumi CLI passed no engine address to the server for dynamic providers",
         )
-    _engine = PulumiEngine(address)
-    threading.Thread(target=_engine.exit_when_orphaned, name="orphan-watch", daemon=True).start()
+    connection = EngineConnection(address)
+    threading.Thread(target=connection.exit_when_orphaned, name="orphan-watch", daemon=True).start()
+    return connection
 
 
 def _call_stack() -> Iterator[FrameType]:
@@ -424,7 +394,7 @@ def _call_stack() -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _find_request_urn() -> str | None:
+def find_request_urn() -> str | None:
     """Return the URN in the gRPC request that this thread serves, or None if no such request is on the call stack."""
     for frame in _call_stack():
         if frame.f_globals.get("__name__") == "__main__":
@@ -432,6 +402,14 @@ def _find_request_urn() -> str | None:
             if isinstance(urn, str):
                 return urn
     return None
+
+
+def _check_request_urn() -> None:
+    if find_request_urn() is None:
+        raise PulumiCompatError(
+            "cannot determine the URN of a resource, so log lines appear under the stack and `--replace` is refused",
+            "the server for dynamic providers has no `request.urn` on its call stack",
+        )
 
 
 def _enlarge_thread_pool() -> None:

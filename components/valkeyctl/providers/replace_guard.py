@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, replace
 from typing import Any
 
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.operations.props import CONNECTION_KEYS, InstanceRef, Props, instance_ref_of, is_unknown
 from valkeyctl.operations.session import api_server_of, kube_client
+from valkeyctl.providers.pulumi_compat import PulumiCompatError
 
 UNAUTHORIZED = 401
 
@@ -73,114 +75,134 @@ def _location(connection: ConnectionKey) -> InstanceRef:
     return instance_ref_of(dict(zip(CONNECTION_KEYS, connection, strict=True)))
 
 
-#: Provider class, API server address and object names: what a resource manages, whatever its URN.
-_Identity = tuple[str, ...]
 #: The first of these properties names a resource in its namespace. The order matters: an instance also has a Secret.
 _NAME_KEYS = ("instance", "set_name", "family", "secret_name")
 
 
-class KnownUrns:
-    """The URNs under which this provider process has seen each resource read and declared.
+@dataclass(frozen=True)
+class ResourceKey:
+    """The identity of a resource: the objects that its inputs name, whatever its URN.
+
+    Attributes:
+        kind: The name of the provider class.
+        server: The address of the API server, or "" if it cannot be determined.
+        shard: The number of a `ShardGuard`'s shard. None for other resources.
+    """
+
+    kind: str
+    server: str
+    namespace: str
+    name: str
+    shard: float | None
+
+    @classmethod
+    def of(cls, kind: str, props: Props) -> ResourceKey:
+        """Return the key of a resource with these inputs or outputs. The state of every release has what it needs."""
+        connection = connection_key(props)
+        server = "" if is_unknown(connection) else _server_of(connection)
+        name = next((str(props[key]) for key in _NAME_KEYS if props.get(key)), "")
+        return cls(kind, server, str(props.get("namespace") or ""), name, props.get("shard"))
+
+    def is_same(self, other: ResourceKey) -> bool:
+        """Return whether both keys are known to name the same objects."""
+        return bool(self.server) and self == other
+
+    def has_same_names(self, other: ResourceKey) -> bool:
+        """Return whether the keys differ at most in the API server. Two addresses can lead to the same cluster."""
+        return replace(self, server=other.server) == other
+
+
+class KnownResources:
+    """The resources that this run has refreshed, and those that the program has declared in it.
 
     Our resources have fixed object names, and a create adopts existing objects. Pulumi can therefore create a resource
     and then delete its predecessor, which names the same objects: under two URNs when a component moves to another
     parent, and under one URN with `pulumi up --replace` or `pulumi state taint`. A delete request does not include what
     the program declares, so the provider process records the `read` and `check` requests that it has served.
+
+    A URN only distinguishes those two cases, and is "" if it is unavailable.
     """
 
     def __init__(self) -> None:
-        self._read: dict[_Identity, str] = {}
-        self._declared: dict[_Identity, str] = {}
-        self._declared_names: dict[tuple[str, str], tuple[str, ...]] = {}
-        self._in_state: set[str] = set()
+        self._read_as: dict[ResourceKey, str] = {}
+        self._declared_as: dict[ResourceKey, set[str]] = {}
+        self._in_state: set[ResourceKey] = set()
 
-    def record_read(self, kind: str, urn: str, props: Props) -> None:
-        """Record that Pulumi's state has the resource under `urn`."""
-        if urn:
-            self._in_state.add(urn)
-        if identity := _identity(kind, urn, props):
-            self._read[identity] = urn
+    def record_read(self, key: ResourceKey, urn: str) -> None:
+        """Record that a refresh has found the resource in Pulumi's state."""
+        self._read_as[key] = urn
+        self._in_state.add(key)
 
-    def record_declared(self, kind: str, urn: str, olds: Props, news: Props) -> None:
-        """Record that the program declares the resource.
-
-        Raises ChangeRefusedError if the state has it under another URN.
-        """
-        self._declared_names[kind, urn] = _names(news)
-        if urn and olds:
-            self._in_state.add(urn)
-        identity = _identity(kind, urn, news)
-        if not identity:
-            return
-        self._declared[identity] = urn
-        previous = self._read.get(identity, urn)
-        if not olds and previous != urn:
-            raise ChangeRefusedError(
-                f"the instance is in Pulumi's state under another URN, {previous}",
-                cause=f"Pulumi would create {urn} and then delete the old URN, which would delete the same objects "
-                "and their data",
-                where=identity[-1],
-                remedy="Add the old parent to the component's options: `aliases=[pulumi.Alias(parent=…)]`, with "
-                "`pulumi.ROOT_STACK_RESOURCE` if it had no parent.",
-            )
+    def record_declared(self, key: ResourceKey, urn: str, *, has_old_inputs: bool) -> None:
+        """Record that the program declares the resource, which ends its refresh."""
+        self._declared_as.setdefault(key, set()).add(urn)
+        if has_old_inputs:
+            self._in_state.add(key)
 
     @property
     def has_declarations(self) -> bool:
         """Whether the program has declared any resource in this run. A destroy declares none."""
-        return bool(self._declared_names)
+        return bool(self._declared_as)
 
-    def is_in_state(self, urn: str) -> bool:
-        """Return whether Pulumi's state had `urn`, in which case a create is a replacement.
+    def is_in_refresh(self, key: ResourceKey) -> bool:
+        """Return whether the resource is between its `read` and its `check`."""
+        return key in self._read_as and key not in self._declared_as
+
+    def is_in_state(self, key: ResourceKey) -> bool:
+        """Return whether Pulumi's state had the resource, in which case a create is a replacement.
 
         With `--replace`, `check` receives no old inputs, so only a refresh reveals this.
         """
-        return urn in self._in_state
+        return key in self._in_state
 
-    def is_replaced_by_itself(self, kind: str, urn: str, props: Props) -> bool:
-        """Return whether the program declares the same objects under the same URN, so that they must be kept."""
-        identity = _identity(kind, urn, props)
-        return bool(identity) and self._declared.get(identity) == urn
+    def refuse_move(self, key: ResourceKey, urn: str) -> None:
+        """Raise ChangeRefusedError if the state has the objects of a new resource under another URN."""
+        previous = self._read_as.get(key, urn)
+        if key.server and previous != urn:
+            raise ChangeRefusedError(
+                f"the instance is in Pulumi's state under another URN, {previous}",
+                cause=f"Pulumi would create {urn} and then delete the old URN, which would delete the same objects "
+                "and their data",
+                where=key.name,
+                remedy="Add the old parent to the component's options: `aliases=[pulumi.Alias(parent=…)]`, with "
+                "`pulumi.ROOT_STACK_RESOURCE` if it had no parent.",
+            )
 
-    def refuse_ambiguous_replacement(self, kind: str, urn: str, props: Props) -> None:
-        """Raise ChangeRefusedError if the program declares the same URN and object names.
+    def is_replaced_by_itself(self, key: ResourceKey, urn: str) -> bool:
+        """Return whether the program declares the same objects under the same URN, so that they must be kept.
 
-        Call it after `is_replaced_by_itself` has returned False: the API server's address then differs or is unknown,
-        but two addresses can lead to the same cluster.
+        Raises PulumiCompatError or ChangeRefusedError if that is possible, but not certain.
         """
-        names = _names(props)
-        if self._declared_names.get((kind, urn)) == names:
+        # A copy, because other threads may be serving `check` requests.
+        for declared, urns in self._declared_as.copy().items():
+            if not key.has_same_names(declared):
+                continue
+            if not urn:
+                raise PulumiCompatError(
+                    f"refusing to delete {key.name or key.namespace}: the program declares objects of the same names",
+                    "the URN of the resource cannot be determined from Pulumi's request",
+                )
+            if urn not in urns:
+                continue
+            if key.is_same(declared):
+                return True
             raise ChangeRefusedError(
                 "refusing to delete the replaced resource",
                 cause="its replacement has the same object names, and the API server's address has changed or is "
                 "unknown, so they may be the same objects",
-                where=names[-1],
+                where=key.name,
                 remedy="Remove the entry marked `delete: true` for this URN from Pulumi's state "
                 "(`pulumi stack export`, then `pulumi stack import`), which deletes no objects.",
             )
+        return False
 
-    def refuse_deletion(self, kind: str, urn: str, props: Props) -> None:
-        """Raise ChangeRefusedError if the program declares the same objects under another URN."""
-        identity = _identity(kind, urn, props)
-        declared = self._declared.get(identity, urn) if identity else urn
-        if declared != urn:
+    def refuse_deletion(self, key: ResourceKey) -> None:
+        """Raise ChangeRefusedError if the program still declares the same objects."""
+        if key.server and key in self._declared_as:
             raise ChangeRefusedError(
                 "refusing to delete the objects and their data",
-                cause=f"the program still declares them as {declared}",
-                where=identity[-1],
+                cause=f"the program still declares them as {min(self._declared_as[key])}",
+                where=key.name,
                 remedy="Remove the old component from Pulumi's state, which deletes no objects: find its URN with "
                 "`pulumi stack --show-urns`, then run `pulumi state delete --target-dependents <URN>`.",
             )
-
-
-def _names(props: Props) -> tuple[str, ...]:
-    """Return the names that identify the resource's objects within one Kubernetes cluster."""
-    name = next((props[key] for key in _NAME_KEYS if props.get(key)), None)
-    return tuple(str(part) for part in (props.get("namespace"), props.get("shard"), name))
-
-
-def _identity(kind: str, urn: str, props: Props) -> _Identity:
-    """Return the resource's identity, or an empty tuple if any part of it is unknown."""
-    connection, names = connection_key(props), _names(props)
-    if not urn or is_unknown([*connection, *names]) or not (server := _server_of(connection)):
-        return ()
-    return (kind, server, *names)

@@ -11,8 +11,7 @@ from pulumi import dynamic
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.operations.rollout.sentinels import preview_sentinel_rollout, roll_out_sentinels
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
-from valkeyctl.providers.preflight import has_downtime
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,25 +49,29 @@ class SentinelMonitorProvider(Provider):
     id_keys = ("namespace", "set_name")
     one_per_instance = True
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change if an input changed or a Pod is outdated, and log the planned steps."""
         replaces = changed(olds, news, ("namespace", "set_name"))
-        if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]) or has_downtime.get(news["owner"]):
+        if (
+            replaces
+            or is_unknown([news.get(key) for key in DECLARED_KEYS])
+            or request.run.has_downtime.get(news["owner"])
+        ):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         spec_changed = bool(changed(olds, news, DECLARED_KEYS))
         # `Preflight` previews a resume.
         lines = [] if olds.get("paused") else preview_sentinel_rollout(news)
         for line in lines:
-            engine().log_planned(line)
+            request.engine.log_planned(line)
         return dynamic.DiffResult(changes=spec_changed or bool(lines), replaces=replaces)
 
-    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Wait until every Sentinel responds and runs the current template. Idempotent and resumable.
 
         Outdated Pods are replaced one at a time, each while the others have a quorum for every monitored name. Raises
         BlockedError, DeadlineExceededError, ReconcileInterruptedError, SecretMissingError, or API errors.
         """
-        roll_out_sentinels(news, engine())
+        roll_out_sentinels(news, request.engine)
         return news
 
 

@@ -19,7 +19,7 @@ from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of
 from valkeyctl.operations.session import API_RETRY_S, client_of
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
-from valkeyctl.providers.pulumi_compat import engine
+from valkeyctl.providers.run import Request
 
 _UPDATE_KEYS = ("namespace", "instance", "image", *CONNECTION_KEYS)
 
@@ -27,7 +27,7 @@ _UPDATE_KEYS = ("namespace", "instance", "image", *CONNECTION_KEYS)
 class UpgradeBackupProvider(Provider):
     """The provider of UpgradeBackup. Pulumi pickles it by reference, so its import path must not change."""
 
-    def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Log the planned backup, or refuse the upgrade if the rest of the update rules out a backup.
 
         `diff` cannot log it, because it is skipped when the same update adds `backup` and changes the version.
@@ -40,19 +40,19 @@ class UpgradeBackupProvider(Provider):
                 replicas=int(news["replicas"]),
                 paused=bool(news.get("paused")),
             )
-            engine().log_planned(f"take a backup before any Pod changes to {upgrade.target}")
+            request.engine.log_planned(f"take a backup before any Pod changes to {upgrade.target}")
         return news
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change if the image changed, or an earlier update stopped before the upgrade began."""
         return dynamic.DiffResult(changes=bool(changed(olds, news, _UPDATE_KEYS) or _planned_upgrade(news)))
 
-    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Take a backup if an upgrade is about to begin. Resumable. Raises like `back_up_before`."""
         api = client_of(news, retry_s=API_RETRY_S)
         ref, timeout_s = instance_ref_of(news), float(news["timeout_s"])
         if upgrade := _pending_upgrade(api, news):
-            back_up_before(upgrade, api, ref, engine(), stall_timeout_s=timeout_s)
+            back_up_before(upgrade, api, ref, request.engine, stall_timeout_s=timeout_s)
         return news
 
 

@@ -180,7 +180,7 @@ def test_only_an_incomplete_upgrade_can_be_reverted(
     with deployment.writing(must_recover=True):
         stack.up(*only("sessions", "orders"), timeout_s=ROLLOUT_TIMEOUT_S)
         use_checkout(stack.project, old.folder)
-        assert_refused(stack, old, new, "up", "--yes")
+        assert_refused(stack, new, "up", "--yes")
         stack.up(*only("cache"), timeout_s=ROLLOUT_TIMEOUT_S)
     assert releases(stack) == {"sessions": new.version, "cache": old.version, "orders": new.version}
     assert set(agents(cache).values()) == {old_code}
@@ -207,12 +207,12 @@ def test_upgrade_completes_and_restores_the_old_backup(
 def test_previous_release_cannot_destroy_the_stack(deployment: Deployment[Any], old: Release, new: Release) -> None:
     stack = deployment.stack
     use_checkout(stack.project, old.folder)
-    assert_refused(stack, old, new, "destroy", "--yes", "--skip-preview")
+    assert_refused(stack, new, "destroy", "--yes", "--skip-preview")
     use_checkout(stack.project, new.folder)
     stack.run("preview", "--expect-no-changes")
 
 
-def assert_refused(stack: Stack, old: Release, needed: Release, *command: str) -> None:
+def assert_refused(stack: Stack, needed: Release, *command: str) -> None:
     result = stack.run(*command, expect=-1)
     assert f"needs valkey-pulumi {'.'.join(needed.version.split('.')[:2])} or later" in result.output
     result.assert_no_own_traceback()

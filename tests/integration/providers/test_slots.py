@@ -25,9 +25,9 @@ from valkeyctl.operations import update
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.pods import watch as pod_watch
 from valkeyctl.operations.scale_in.shards import ShardStillNeededError
-from valkeyctl.providers import base, pulumi_compat
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
-from valkeyctl.providers.replace_guard import KnownUrns
+from valkeyctl.providers.base import Provider
+from valkeyctl.providers.run import Run
 
 __all__ = ["env"]  # fixtures
 
@@ -290,8 +290,7 @@ def test_refresh_reports_unreachable_if_no_server_responds(env: ClusterEnv) -> N
 def test_refresh_observes_once_and_the_update_observes_again(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     env.publish()
     outs, inputs, provider = env.create(), env.props(), SlotAssignmentProvider()
-    monkeypatch.setattr(pulumi_compat, "_find_request_urn", lambda: "urn:pulumi:prod::valkey::SlotAssignment::sessions")
-    monkeypatch.setattr(base, "urns", KnownUrns())
+    monkeypatch.setattr(Provider, "_run", Run())
     provider.read("id", outs)
     env.fleet.servers[Member(0, 1)].kill()
     assert not provider.diff("id", outs, inputs).changes, "the refresh reports what its `read` saw"

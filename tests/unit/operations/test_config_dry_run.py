@@ -16,6 +16,7 @@ from tests.unit.operations.changes import change
 from tests.unit.operations.dry_runs import dry_run
 from tests.unit.operations.fake_dry_run_node import JOBS, PODS, DryRunNode, ended
 from tests.unit.providers.instance import props
+from tests.unit.providers.requests import first_request
 from valkeyctl.dataplane.errors import ChangeRefusedError, ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.operations.config.dry_run import ConfigRejectedError
@@ -85,7 +86,7 @@ def test_sentinel_image_without_a_shell_is_refused_before_the_update(fake: FakeA
     news = {**olds, "sentinel_start": program["Preflight sessions"].inputs["sentinel_start"]}
     node = DryRunNode(fake, lambda _spec: ended(128, 'exec: "sh": executable file not found in $PATH', "StartError"))
     with pytest.raises(ConfigRejectedError, match=r"sentinel:stable is not a supported Valkey.*it has no sh"):
-        PreflightProvider().on_update(olds, news)
+        PreflightProvider().on_update(olds, news, first_request())
     assert node.jobs[0]["spec"]["template"]["spec"]["imagePullSecrets"] == [{"name": "pull"}]
 
 

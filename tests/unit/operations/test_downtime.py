@@ -1,6 +1,5 @@
 """Tests of the changes that need a downtime: their refusal and preview, and an interrupted stop."""
 
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -21,10 +20,11 @@ from valkeyctl.kube.records.status import InstanceStatus, write_status
 from valkeyctl.operations import downtime
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.providers.downtime import DowntimeProvider
-from valkeyctl.providers.preflight import PreflightProvider, has_downtime
+from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.version import VERSION
 
 Object = dict[str, Any]
-STATE = cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), formed=True, persistent=True), release="0.2.0")
+STATE = cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), formed=True, persistent=True), release=VERSION)
 SHARED = SentinelConfig(name="valkey.sessions", set_name="shared-sentinel", replicas=3, quorum=2, own=False)
 TLS = {"secretName": "new"}
 OPERATOR = {"user": "_operator", "secretName": "sessions-system", "key": "_operator"}
@@ -32,7 +32,7 @@ STORAGE = {"size": "1Gi", "bytes": 1 << 30}
 
 
 @pytest.fixture(autouse=True)
-def instance(fake: FakeApi, api: Api, tmp_path: Path) -> Iterator[None]:
+def instance(fake: FakeApi, api: Api, tmp_path: Path, one_run: None) -> None:
     """Provide a persistent instance whose only Pod runs without TLS, and the certificates of two CAs."""
     publish(api, STATE)
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
@@ -40,8 +40,6 @@ def instance(fake: FakeApi, api: Api, tmp_path: Path) -> Iterator[None]:
     fake.put(f"{NAMESPACE}/secrets/sessions-system", {"stringData": {"_operator": "password"}})
     for name in ("old", "new"):
         fake.put(f"{NAMESPACE}/secrets/{name}", {"stringData": Authority(tmp_path / name).secret("a")})
-    yield
-    has_downtime.clear()
 
 
 def publish(api: Api, state: DesiredState) -> None:

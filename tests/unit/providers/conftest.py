@@ -6,21 +6,20 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.operations import session
-from valkeyctl.providers import pulumi_compat
-from valkeyctl.providers.base import Props, Provider
+from valkeyctl.providers.base import Provider
+from valkeyctl.providers.run import Run
 
 
 @pytest.fixture(autouse=True)
-def deletes_have_a_urn(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give each direct call of `Provider.delete` a URN, as Pulumi's request does. A delete without one is refused."""
-    delete = Provider.delete
+def separate_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make each direct call of a provider a Pulumi run of its own, unless the test uses `one_run`."""
+    monkeypatch.setattr(Provider, "_run", property(lambda _: Run()))
 
-    def delete_with_urn(provider: Provider, id_: str, props: Props) -> None:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(pulumi_compat, "_find_request_urn", lambda: "urn:pulumi:test::test::test:index:Test::test")
-            delete(provider, id_, props)
 
-    monkeypatch.setattr(Provider, "delete", delete_with_urn)
+@pytest.fixture
+def one_run(separate_runs: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make all calls of providers in the test part of one new Pulumi run."""
+    monkeypatch.setattr(Provider, "_run", Run())
 
 
 @pytest.fixture

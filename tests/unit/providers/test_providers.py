@@ -11,6 +11,7 @@ from pulumi.runtime import rpc
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.ownership import owned
 from tests.unit.providers.instance import NAMESPACE, OBJECTS, OTHER, OWNER, SECRET, SET, STATUS, props
+from tests.unit.providers.requests import first_request
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
@@ -18,7 +19,6 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, render_status
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
-from valkeyctl.providers import assignment
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider
 from valkeyctl.providers.certificate import IssuedCertificateProvider
@@ -443,14 +443,17 @@ def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, mon
     monkeypatch.setattr("valkeyctl.operations.bootstrap.lifecycle.run_job", lambda *_, **__: result)
     monkeypatch.setattr("valkeyctl.providers.assignment.update", lambda *_, **__: {"formed": True})
     provider, news = SlotAssignmentProvider(), props(fake, **INPUTS, bootstrap={"origin": "o", "backup": "latest"})
-    inputs = provider.on_check({}, news)
-    outputs = provider.on_update({}, inputs)
+    inputs = provider.on_check({}, news, first_request())
+    outputs = provider.on_update({}, inputs, first_request())
     assert inputs["layout"] != outputs["planned_layout"] == scaled
     result.clear()  # The backup is read only once, even if the status is lost.
-    assert provider.on_update(outputs, provider.on_check(inputs, news))["planned_layout"] == scaled
+    assert (
+        provider.on_update(outputs, provider.on_check(inputs, news, first_request()), first_request())["planned_layout"]
+        == scaled
+    )
     status = render_status(InstanceStatus("Ready", formed=True, layout=scaled))
     fake.put(STATUS, {**owned(OWNER), "data": {key: value for key, value in status.items() if value is not None}})
-    assert provider.on_check(inputs, news) == {**news, "layout": scaled}
+    assert provider.on_check(inputs, news, first_request()) == {**news, "layout": scaled}
 
 
 def test_slot_assignment_read_reports_unreachable_and_keeps_id(fake: FakeApi) -> None:
@@ -501,6 +504,6 @@ def test_former_owner_cannot_delete_transferred_instance(
     assert "data" not in fake.objects[STATUS]
     # The stack was renamed: the status already has the new owner, but the resource's state has the old one.
     renamed = "urn:pulumi:dev::valkey::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
-    monkeypatch.setattr(assignment, "requested_urn", lambda: renamed)
+    monkeypatch.setattr("valkeyctl.providers.run.find_request_urn", lambda: renamed)
     provider().delete("id", state)
     assert fake.objects[STATUS]["data"]["destroying"] == "true"

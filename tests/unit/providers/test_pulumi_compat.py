@@ -82,8 +82,10 @@ def start_slow_create(stub: Any) -> Any:
     return stub.Create.future(with_props(provider_pb2.CreateRequest(urn=URN), steps=300), timeout=TIMEOUT_S)
 
 
-def delete(stub: Any, urn: str, file: Path) -> None:
-    stub.Delete(with_props(provider_pb2.DeleteRequest(id="id", urn=urn), file=str(file)), timeout=TIMEOUT_S)
+def delete(stub: Any, instance: str, file: Path) -> None:
+    stub.Delete(
+        with_props(provider_pb2.DeleteRequest(id="id", urn=URN), instance=instance, file=str(file)), timeout=TIMEOUT_S
+    )
 
 
 def assert_what_cause_fix(message: str, what: str) -> None:
@@ -94,28 +96,23 @@ def assert_what_cause_fix(message: str, what: str) -> None:
     assert "pulumi==" in fix
 
 
-def test_a_delete_without_a_urn_is_refused(fake_engine: FakeEngine, tmp_path: Path) -> None:
-    data = tmp_path / "data"
-    data.touch()
-    with provider_process(fake_engine.address) as (_process, stub):
-        with pytest.raises(grpc.RpcError) as refused:
-            delete(stub, "", data)
-        assert_what_cause_fix(refused.value.details(), "refusing to delete")
-        assert data.exists()
-        delete(stub, URN, data)
-        assert not data.exists()
-
-
-def test_an_sdk_that_hides_the_urn_fails_every_request(fake_engine: FakeEngine, tmp_path: Path) -> None:
+def test_an_sdk_that_hides_the_urn_refuses_only_to_delete_declared_objects(
+    fake_engine: FakeEngine, tmp_path: Path
+) -> None:
     data = tmp_path / "data"
     data.touch()
     script = modified_server(tmp_path, r"\brequest\b", "message")
     with provider_process(fake_engine.address, script=script) as (_process, stub):
-        for send in (lambda: create(stub), lambda: delete(stub, URN, data)):
-            with pytest.raises(grpc.RpcError) as refused:
-                send()
-            assert_what_cause_fix(refused.value.details(), "URN")
-    assert data.exists()
+        stub.Check(with_props(provider_pb2.CheckRequest(urn=URN), "news", instance="declared"), timeout=TIMEOUT_S)
+        create(stub, action="log")
+        assert_what_cause_fix(fake_engine.shown[0], "URN")
+        assert fake_engine.shown[1:] == ["halfway", "joined 2 nodes"]
+        with pytest.raises(grpc.RpcError) as refused:
+            delete(stub, "declared", data)
+        assert_what_cause_fix(refused.value.details(), "refusing to delete")
+        assert data.exists()
+        delete(stub, "removed", data)
+        assert not data.exists()
 
 
 @pytest.mark.parametrize(
@@ -179,17 +176,17 @@ def test_a_user_error_has_no_traceback_but_a_bug_does(fake_engine: FakeEngine) -
         assert "KeyError: 'a bug'" in bug.value.details()
 
 
-def test_the_diff_of_a_refresh_is_labeled(fake_engine: FakeEngine) -> None:
+def test_the_diff_of_a_refresh_is_recognized_without_a_urn(fake_engine: FakeEngine) -> None:
     with provider_process(fake_engine.address) as (_process, stub):
 
         def diff() -> str:
-            stub.Diff(with_props(provider_pb2.DiffRequest(id="id", urn=URN), "olds", "news"), timeout=TIMEOUT_S)
+            stub.Diff(with_props(provider_pb2.DiffRequest(id="id"), "olds", "news"), timeout=TIMEOUT_S)
             return fake_engine.lines[-1][0]
 
         assert diff() == "to do: switch over"
-        stub.Read(with_props(provider_pb2.ReadRequest(id="id", urn=URN), "properties", "inputs"), timeout=TIMEOUT_S)
+        stub.Read(with_props(provider_pb2.ReadRequest(id="id"), "properties", "inputs"), timeout=TIMEOUT_S)
         assert diff() == "drift: switch over"
-        stub.Check(with_props(provider_pb2.CheckRequest(urn=URN), "olds", "news"), timeout=TIMEOUT_S)
+        stub.Check(with_props(provider_pb2.CheckRequest(), "olds", "news"), timeout=TIMEOUT_S)
         assert diff() == "to do: switch over"
 
 

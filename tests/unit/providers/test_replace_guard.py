@@ -15,11 +15,11 @@ from tests.unit.providers.instance import OBJECTS, OTHER, OWNER, SECRET, SET, ST
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.operations.preflight.immutable import refuse_replaced_provider
-from valkeyctl.providers import base, preflight
+from valkeyctl.providers import base
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
-from valkeyctl.providers.replace_guard import KnownConnections, KnownUrns
+from valkeyctl.providers.replace_guard import KnownConnections
 
 OLD_URN = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
 NEW_URN = OLD_URN.replace("valkey:index", "acme:index:Platform$valkey:index")
@@ -28,15 +28,11 @@ PULUMI_MANAGER = {"manager": "pulumi-kubernetes-0a1b2c3d", "operation": "Apply",
 
 
 @pytest.fixture
-def as_urn(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
+def as_urn(one_run: None, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
     """Start a new Pulumi run, and return a function that sets the URN of the following requests."""
-    urns = KnownUrns()
-    for module in (base, preflight):
-        monkeypatch.setattr(module, "urns", urns)
 
     def set_urn(urn: str) -> None:
-        for module in (base, preflight):
-            monkeypatch.setattr(module, "requested_urn", lambda: urn)
+        monkeypatch.setattr("valkeyctl.providers.run.find_request_urn", lambda: urn)
 
     return set_urn
 
@@ -121,9 +117,9 @@ def test_same_name_in_another_cluster_is_separate_instance(fake: FakeApi, as_urn
         elsewhere.close()
 
 
-def test_delete_uses_connection_of_remaining_resources(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("one_run")
+def test_delete_uses_connection_of_remaining_resources(fake: FakeApi) -> None:
     """The kubeconfig context in the deleted resource's state was renamed after the last update."""
-    monkeypatch.setattr(base, "connections", KnownConnections())
     fake.put(SECRET, owned(OWNER))
     kept, deleted = props(fake), props(fake, secret_name="sessions-auth", keys=["password"], context="renamed")  # noqa: S106
     ShardGuardProvider().check({**kept, "context": "renamed"}, kept)
@@ -131,9 +127,8 @@ def test_delete_uses_connection_of_remaining_resources(fake: FakeApi, monkeypatc
     assert SECRET not in fake.objects
 
 
+@pytest.mark.usefixtures("one_run")
 def test_only_a_destroy_with_the_variable_gives_up_on_a_cluster(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(base, "connections", KnownConnections())
-    monkeypatch.setattr(base, "urns", KnownUrns())
     reachable = props(fake, secret_name="sessions-auth", keys=["password"])  # noqa: S106
     gone = reachable | {"kubeconfig": re.sub(r"127.0.0.1:\d+", "127.0.0.1:9", fake.kubeconfig)}
     with pytest.raises(KubeError, match=f"{base.DELETE_UNREACHABLE}=true pulumi destroy"):

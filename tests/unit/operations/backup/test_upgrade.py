@@ -8,6 +8,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, PODS, FakeJobs, cron_job
+from tests.unit.providers.requests import first_request
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import SHARD_LABEL, VERSION_LABEL, instance_labels
@@ -16,7 +17,6 @@ from valkeyctl.kube.records.desired_state import ensure_desired_state
 from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.kube.records.status import InstanceStatus, write_bootstrap, write_status
 from valkeyctl.operations.backup.diagnosis import JobFailedError
-from valkeyctl.providers import upgrade_backup
 from valkeyctl.providers.upgrade_backup import UpgradeBackupProvider
 
 OLD, NEW = "valkey/valkey:8.1.8", "valkey/valkey:9.1.2"
@@ -62,12 +62,12 @@ class Instance:
 
     def preview(self, image: str) -> list[str]:
         self.log.clear()
-        self.provider.on_check({}, self.props(image))
+        self.provider.on_check({}, self.props(image), first_request(self.log))
         return list(self.log)
 
     def update(self, image: str) -> None:
         self.log.clear()
-        self.provider.on_update(self.props(OLD), self.props(image))
+        self.provider.on_update(self.props(OLD), self.props(image), first_request(self.log))
 
 
 def _version(image: str) -> str | None:
@@ -80,11 +80,9 @@ def _pod(shard: int, image: str) -> dict[str, Any]:
 
 
 @pytest.fixture
-def instance(fake: FakeApi, api: Api, monkeypatch: pytest.MonkeyPatch) -> Instance:
+def instance(fake: FakeApi, api: Api) -> Instance:
     write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Ready", formed=True))
-    result = Instance(fake)
-    monkeypatch.setattr(upgrade_backup, "engine", lambda: result.log)
-    return result
+    return Instance(fake)
 
 
 @pytest.mark.parametrize(
@@ -118,7 +116,9 @@ def test_instance_that_was_never_ready_needs_no_backup(instance: Instance, api: 
 def test_update_killed_after_the_backup_reuses_it(instance: Instance, jobs: FakeJobs) -> None:
     jobs.play(lambda: jobs.succeed(**RESULT))
     instance.update(NEW)
-    assert instance.provider.on_diff(instance.props(NEW), instance.props(NEW)).changes, "the upgrade has not begun"
+    assert instance.provider.on_diff(instance.props(NEW), instance.props(NEW), first_request(instance.log)).changes, (
+        "the upgrade has not begun"
+    )
     instance.update(NEW)
     assert jobs.created == 1
 
@@ -126,7 +126,7 @@ def test_update_killed_after_the_backup_reuses_it(instance: Instance, jobs: Fake
 def test_resumed_upgrade_takes_no_backup(instance: Instance) -> None:
     instance.set_workload(0, NEW)
     assert instance.preview(NEW) == []
-    assert not instance.provider.on_diff(instance.props(NEW), instance.props(NEW)).changes
+    assert not instance.provider.on_diff(instance.props(NEW), instance.props(NEW), first_request(instance.log)).changes
 
 
 def test_revert_takes_no_backup_and_the_next_attempt_takes_a_new_one(instance: Instance, jobs: FakeJobs) -> None:
@@ -157,24 +157,24 @@ def test_failed_backup_stops_the_update_and_names_the_switch(instance: Instance,
 def test_upgrade_without_running_servers_is_refused(instance: Instance, replicas: int, *, paused: bool) -> None:
     for shard in (0, 1):
         instance.set_workload(shard, OLD, replicas)
-    instance.provider.on_check({}, instance.props(OLD, paused=paused))
+    instance.provider.on_check({}, instance.props(OLD, paused=paused), first_request(instance.log))
     with pytest.raises(ChangeRefusedError, match=r"paused.*`backup.beforeUpgrade: false`"):
-        instance.provider.on_check({}, instance.props(NEW, paused=paused))
+        instance.provider.on_check({}, instance.props(NEW, paused=paused), first_request(instance.log))
 
 
 def test_upgrade_with_a_scale_in_is_refused(instance: Instance) -> None:
-    instance.provider.on_check({}, instance.props(OLD, shards=1))
-    instance.provider.on_check({}, instance.props(NEW, shards=3))
+    instance.provider.on_check({}, instance.props(OLD, shards=1), first_request(instance.log))
+    instance.provider.on_check({}, instance.props(NEW, shards=3), first_request(instance.log))
     with pytest.raises(ChangeRefusedError, match="removes shards"):
-        instance.provider.on_check({}, instance.props(NEW, shards=1))
+        instance.provider.on_check({}, instance.props(NEW, shards=1), first_request(instance.log))
 
 
 def test_upgrade_that_removes_the_pod_of_a_primary_is_refused(instance: Instance, api: Api) -> None:
     primaries = {"s0": f"{INSTANCE}-s0-0", "s1": f"{INSTANCE}-s1-2"}
     write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Ready", formed=True, primaries=primaries))
-    instance.provider.on_check({}, instance.props(NEW, replicas=2))
+    instance.provider.on_check({}, instance.props(NEW, replicas=2), first_request(instance.log))
     with pytest.raises(ChangeRefusedError, match="removes the Pod of a primary"):
-        instance.provider.on_check({}, instance.props(NEW, replicas=1))
+        instance.provider.on_check({}, instance.props(NEW, replicas=1), first_request(instance.log))
 
 
 def test_incomplete_bootstrap_needs_no_backup(instance: Instance, jobs: FakeJobs, api: Api) -> None:

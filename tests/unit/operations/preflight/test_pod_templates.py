@@ -12,6 +12,7 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import storage_inputs
+from tests.unit.providers.requests import first_request
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.operations.preflight.pod_templates import PodRejectedError
 from valkeyctl.operations.preparation.objects import delete_replaced_budgets
@@ -58,7 +59,7 @@ class Admission:
 
     def refusal(self, key: str = "") -> PodRejectedError:
         with pytest.raises(PodRejectedError) as raised:
-            PreflightProvider().on_check({}, self.inputs(key))
+            PreflightProvider().on_check({}, self.inputs(key), first_request())
         return raised.value
 
 
@@ -101,9 +102,9 @@ def test_full_quota_is_a_warning_for_a_new_instance(admission: Admission, capsys
     cause = "exceeded quota: q, requested: limits.cpu=2, used: limits.cpu=0, limited: limits.cpu=1"
     admission.respond = lambda _path, _body: (403, f"{FORBIDDEN}{cause}")
     inputs = admission.inputs()
-    PreflightProvider().on_check({}, inputs)
+    PreflightProvider().on_check({}, inputs, first_request())
     assert f"`resources` is lowered: {cause}" in capsys.readouterr().err
-    PreflightProvider().on_check(inputs | {"pod_templates": "[]"}, inputs)
+    PreflightProvider().on_check(inputs | {"pod_templates": "[]"}, inputs, first_request())
     assert len(admission.received) == 2
     assert "quota" not in capsys.readouterr().err
 

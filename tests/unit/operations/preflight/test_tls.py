@@ -10,6 +10,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod, store
 from tests.unit.operations.changes import change
 from tests.unit.providers.instance import NAMESPACE, props
+from tests.unit.providers.requests import first_request
 from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.operations.preflight.tls import refuse_issuer_change, trust_problem
@@ -29,7 +30,7 @@ def put_certificate(fake: FakeApi, *conditions: Object) -> None:
 
 def failure(fake: FakeApi, timeout_s: float = 0, **tls: Any) -> str:
     with pytest.raises(ValkeyctlError) as raised:
-        IssuedCertificateProvider().on_update({}, props(fake, tls={**TLS, **tls}, timeout_s=timeout_s))
+        IssuedCertificateProvider().on_update({}, props(fake, tls={**TLS, **tls}, timeout_s=timeout_s), first_request())
     return raised.value.render()
 
 
@@ -37,7 +38,7 @@ def test_issued_certificate_must_cover_the_announced_names(fake: FakeApi, tmp_pa
     put_certificate(fake, READY)
     data = Authority(tmp_path).secret("*.sessions-headless.valkey.svc")
     fake.put(f"{NAMESPACE}/secrets/sessions-cert", {"stringData": data})
-    assert IssuedCertificateProvider().on_update({}, props(fake, tls=TLS, timeout_s=0))["tls"] == TLS
+    assert IssuedCertificateProvider().on_update({}, props(fake, tls=TLS, timeout_s=0), first_request())["tls"] == TLS
     assert "*.sessions-headless.valkey.svc.cluster.local" in failure(fake, clusterDomain="cluster.local")
 
 
@@ -96,7 +97,7 @@ def test_issued_certificate_of_an_untrusted_ca_needs_consent_to_downtime(fake: F
     server["spec"]["volumes"].append({"name": "tls", "secret": {"secretName": "old"}})
     store(fake, server)
     assert "`allowDowntime: true`" in failure(fake)
-    IssuedCertificateProvider().on_update({}, props(fake, tls=TLS, timeout_s=0, allow_downtime=True))
+    IssuedCertificateProvider().on_update({}, props(fake, tls=TLS, timeout_s=0, allow_downtime=True), first_request())
 
 
 def test_new_ca_is_untrusted_until_both_secrets_have_both_cas(tmp_path: Path) -> None:

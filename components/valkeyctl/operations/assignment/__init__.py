@@ -1,0 +1,1 @@
+"""The parts of `SlotAssignment` and `PrimaryAssignment` that need no Pulumi: their preview and the planned layout."""

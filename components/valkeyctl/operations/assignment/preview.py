@@ -1,0 +1,154 @@
+"""The planned steps and the warnings that an assignment logs in `check` and `diff`. Read-only.
+
+`news` are the new inputs. `olds` are the previous inputs in `check`, and the previous outputs in `diff`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.placement.tolerance import tolerance_warning
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.operations.assignment.layout import as_planned, moving_slots
+from valkeyctl.operations.assignment.state import find_status, is_formed, is_ready
+from valkeyctl.operations.bootstrap.preview import preview_bootstrap
+from valkeyctl.operations.memory.stall import preview_stall
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.preview import (
+    describe_access_changes,
+    describe_config_changes,
+    describe_migration,
+    describe_misplaced_slots,
+    describe_sentinel_changes,
+)
+from valkeyctl.operations.pods.agents import check_agents
+from valkeyctl.operations.props import (
+    Props,
+    changed,
+    input_keys,
+    instance_ref_of,
+    is_unknown,
+    parse_inputs,
+)
+from valkeyctl.operations.session import client_of
+from valkeyctl.operations.topology.source.preview import preview_source
+from valkeyctl.operations.updater import MigrationEstimate, Observation
+
+#: Inputs whose change may start a bootstrap. `check` then previews it, and otherwise `diff` does.
+_BOOTSTRAP_KEYS = ("bootstrap", "paused")
+
+
+def warn_of_lost_data(olds: Props, news: Props, engine: Engine) -> None:
+    """Warn of lost data or a backup that shrank. This is part of `check`, which every run calls."""
+    status = find_status(news) if olds else None
+    if status and status.empty_restart_warning:
+        engine.warn(status.empty_restart_warning)
+    if status and status.lost_writes_warning:
+        engine.warn(status.lost_writes_warning)
+    if status and status.shrunk_from and news.get("backup_location"):
+        engine.warn(
+            f"the last backup is flagged SHRUNK, so a restore of `latest` is refused. Backup {status.shrunk_from[-1]} "
+            "has the data before the drop. To restore or release it, see docs/how-to/back-up.md#when-a-backup-shrinks."
+        )
+
+
+def log_changed_bootstrap(olds: Props, news: Props, engine: Engine) -> None:
+    """Preview a bootstrap that may be due, given the inputs. This is part of `check`, because a creation has no `diff`.
+
+    Raises a ValkeyctlError if it would replace data without consent.
+    """
+    # Pulumi stores the inputs only after a successful update, which completes the bootstrap unless it pauses.
+    if not news.get("bootstrap") or not changed(olds, news, _BOOTSTRAP_KEYS):
+        return
+    if is_unknown(news):
+        # An unknown `bootstrap` always counts as changed, although the instance may have completed it.
+        pending = ", unless it is complete" if olds else ""
+        engine.log_planned(f"run the bootstrap{pending}. Its origin can be checked only when all inputs are known")
+        return
+    preview_bootstrap(parse_inputs(news), engine, is_changed=True)
+
+
+def log_unchanged_bootstrap(olds: Props, news: Props, engine: Engine) -> None:
+    """Preview a bootstrap that is still due. This is part of `diff`, because the outputs record the finished ones."""
+    if news.get("bootstrap") and not changed(olds, news, _BOOTSTRAP_KEYS):
+        preview_bootstrap(parse_inputs(news, olds), engine, is_changed=False)
+
+
+def log_source(olds: Props, news: Props, engine: Engine) -> None:
+    """Preview what the source, or its removal, does to the data. This is part of `check`."""
+    if not (olds.get("source") or news.get("source")):
+        return
+    if not is_unknown(news):
+        preview_source(parse_inputs(news, olds), engine)
+    elif changed(olds, news, ("source",)):
+        action = "replicate the source" if news.get("source") else "stop replicating the source, and accept writes"
+        engine.log_planned(f"{action}. It can be checked only when all inputs are known")
+
+
+def log_changed_inputs(olds: Props, news: Props, engine: Engine) -> None:
+    """Log the changes to the settings, the Sentinels and external access, which need no query."""
+    for describe in (describe_config_changes, describe_sentinel_changes, describe_access_changes):
+        for line in describe(olds, news):
+            engine.log_planned(line)
+
+
+def log_agents(olds: Props, news: Props, engine: Engine) -> bool:
+    """Warn if a failover would not work, and return whether the update has tokens to replace."""
+    if not is_formed(olds) or news.get("paused"):
+        return False
+    ref = instance_ref_of(news)
+    with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+        api = client_of(news)
+        endpoints = MemberDiscovery(api, ref.namespace, ref.instance)().values()
+        checks = check_agents(api, ref.namespace, [endpoint.pod for endpoint in endpoints])
+        for condition in checks.conditions(is_ready=is_ready(olds)):
+            engine.warn(f"{condition.message}.")
+        if checks.rejected:
+            engine.log_planned(f"replace the rejected tokens of {pluralize(len(checks.rejected), 'agent')}")
+        return bool(checks.rejected)
+    return False
+
+
+def log_steps(olds: Props, news: Props, observed: Observation, engine: Engine) -> None:
+    """Log what an update would do to the observed instance, starting with the steps that may lose data."""
+    if observed.problem:
+        engine.progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
+    loss = observed.describe_data_loss(
+        allowed=bool(news.get("allow_data_loss")), has_backups=bool(news.get("backup_location"))
+    )
+    if loss:
+        engine.log_planned(loss, warn=True)
+    for line in observed.promotion.splitlines():
+        engine.log_planned(line, warn=True)
+
+    spec_changed = bool(changed(olds, news, input_keys()))
+    # The other repair steps are irrelevant if the spec is about to change.
+    steps = [] if spec_changed else list(observed.steps)
+    steps += observed.rollout
+    if migration := _describe_migration(olds, news, observed.migration):
+        steps = [*steps, migration] if observed.migration.after_rollout else [migration, *steps]
+    if not (observed.published or observed.problem or spec_changed):
+        steps.append("publish the desired state to the agents")
+    for step in steps:
+        engine.log_planned(step)
+
+
+def _describe_migration(olds: Props, news: Props, migration: MigrationEstimate) -> str:
+    """Return the line for a new layout or for slots that have left their shard, or "" if no slot migrates."""
+    if moving_slots(olds, news):
+        return describe_migration(as_planned(olds), as_planned(news), migration.size, migrated=migration.migrated)
+    return "" if migration.size is None else describe_misplaced_slots(migration.size)
+
+
+def warn_of_risks(olds: Props, news: Props, observed: Observation, engine: Engine) -> None:
+    """Warn of full syncs that would stall writes, slots that do not fit, and a placement that is not fault tolerant."""
+    changes_layout = bool(moving_slots(olds, news))
+    if observed.rollout and (stall := preview_stall(olds)):
+        engine.warn(stall)
+    if changes_layout and observed.migration.capacity_problem:
+        engine.warn(observed.migration.capacity_problem)
+    changes_placement = changes_layout or bool(observed.rollout)
+    if not changes_placement and (risk := tolerance_warning(observed.tolerance)):
+        engine.warn(risk)

@@ -1,0 +1,76 @@
+"""The state that the providers share during one preview or update, and the request through which they receive it."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
+
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.updater import Observation
+from valkeyctl.providers.pulumi_compat import (
+    EngineConnection,
+    PulumiCompatError,
+    PulumiEngine,
+    adapt_server,
+    connect_to_engine,
+    find_request_urn,
+)
+from valkeyctl.providers.replace_guard import KnownConnections, KnownResources, ResourceKey
+
+
+class Run:
+    """Everything that one request leaves for a later one. Pulumi starts a provider process for each run.
+
+    These facts are not outputs: they hold for one run only, and a delete receives the outputs of an earlier one.
+
+    Attributes:
+        has_downtime: Whether `Preflight` has planned a downtime, by the instance's owner annotation. The resources that
+            would preview a rolling update then skip that: none takes place, and they could not connect to the old Pods.
+        refreshed: What each assignment's `read` observed, so that its `diff` need not query every server again.
+    """
+
+    def __init__(self) -> None:
+        self.connections = KnownConnections()
+        self.resources = KnownResources()
+        self.has_downtime: dict[str, bool] = {}
+        self.refreshed: dict[ResourceKey, Observation] = {}
+        self._engine: EngineConnection | None = None
+        self._is_started = False
+
+    def start(self) -> None:
+        """Adapt the provider process, connect to the engine, and warn of each unavailable feature. Idempotent."""
+        if self._is_started:
+            return
+        self._is_started = True
+        missing = adapt_server()
+        try:
+            self._engine = connect_to_engine()
+        except PulumiCompatError as error:
+            missing.append(error)
+        for problem in missing:
+            PulumiEngine(self._engine).warn(str(problem))
+
+    @contextmanager
+    def request(self, key: ResourceKey, *, in_refresh: bool = False) -> Generator[Request, None, None]:
+        """Wrap a provider method. If the Pulumi CLI exits, the process gives the method time to stop."""
+        urn = find_request_urn() or ""
+        engine = PulumiEngine(self._engine, urn, in_refresh=in_refresh)
+        with self._engine.serving() if self._engine else nullcontext():
+            yield Request(self, key, engine, urn, in_refresh)
+
+
+@dataclass(frozen=True)
+class Request:
+    """One call of a provider method for one resource.
+
+    Attributes:
+        urn: The resource's URN, or "" if the SDK does not reveal it. `key` identifies the resource.
+        in_refresh: Whether the call belongs to a refresh, whose `diff` compares with the previous inputs.
+    """
+
+    run: Run
+    key: ResourceKey
+    engine: Engine
+    urn: str = ""
+    in_refresh: bool = False
