@@ -1,5 +1,6 @@
 """Building and installing the project's wheel, outside the checkout."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -30,12 +31,25 @@ def install_package(folder: Path) -> Path:
     return folder / "site"
 
 
+def isolated_python_path(*folders: Path) -> str:
+    """Return a PYTHONPATH with `folders` that hides the editable checkout.
+
+    A process that misses the release or the wheel under test then fails, instead of running the working tree.
+    """
+    return os.pathsep.join(map(str, [*folders, CHECKOUT / "tests" / "isolation"]))
+
+
 def create_venv(folder: Path, *options: str | Path) -> Path:
     """Create a virtual environment, run `uv pip install` with `options`, and return its interpreter."""
     python = folder / "bin" / "python"
     _uv("venv", "--python", sys.executable, folder)
     _uv("pip", "install", "--python", python, *options)
     return python
+
+
+def install_editable(python: Path) -> None:
+    """Install the checkout for an interpreter as the CI examples do, without a download."""
+    _uv("pip", "install", "--python", python, "--no-deps", "--no-build-isolation", "--editable", CHECKOUT)
 
 
 def _uv(*arguments: str | Path) -> None:

@@ -17,7 +17,7 @@ from pydantic import AfterValidator, Field, ValidationError
 
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.kube.api.objects import AddedMetadata
-from valkeyctl.providers import Connection
+from valkeyctl.providers import Connection, Namespace
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
 
 from .args.defaults import (
@@ -163,6 +163,19 @@ def load() -> Settings:
         pulumi.log.error(f"the stack config has {count}:\n{lines}")
         raise SystemExit(EXIT_ERROR_LOGGED)
     return settings
+
+
+def create_namespace(settings: Settings) -> Namespace:
+    """Declare the namespace of the instances, with the current stack as its owner."""
+    return Namespace(
+        settings.namespace,
+        connection=settings.connection,
+        namespace=settings.namespace,
+        owner=f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}",
+        instances=sorted(settings.instances),
+        sentinel_owners=settings.external_sentinel_owners,
+        metadata=settings.namespace_metadata,
+    )
 
 
 def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tuple[list[str], Settings | None]:

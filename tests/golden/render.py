@@ -12,8 +12,8 @@ import pulumi
 import yaml
 
 from tests.unit.components.recording import STACK, Program, record
-from valkey_components import ManagedProvider, Namespace, create_instances
-from valkey_components.settings import Settings, parse
+from valkey_components import ManagedProvider, create_instances
+from valkey_components.settings import Settings, create_namespace, parse
 
 SPECS = Path(__file__).parent / "specs"
 MANIFESTS = Path(__file__).parent / "manifests"
@@ -69,14 +69,7 @@ def render(spec_name: str) -> str:
 def _declare(settings: Settings) -> None:
     """Declare the same resources as the project's `__main__.py`."""
     provider = ManagedProvider("kubernetes", settings.connection)
-    namespace = Namespace(
-        settings.namespace,
-        connection=settings.connection,
-        namespace=settings.namespace,
-        owner=f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}",
-        instances=sorted(settings.instances),
-        sentinel_owners=settings.external_sentinel_owners,
-    )
+    namespace = create_namespace(settings)
     create_instances(settings.instances, lambda _: pulumi.ResourceOptions(providers=[provider], depends_on=[namespace]))
 
 

@@ -10,6 +10,7 @@ from tests.e2e.harness import probe, replication, replication_probe
 from tests.e2e.harness.environment import environment
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox
+from tests.package import isolated_python_path
 
 #: Runs each operation in its arguments in one process, and prints their results and the final state as JSON.
 SCRIPT = """
@@ -49,7 +50,7 @@ def test_inline_program_deploys_and_reuses_its_retained_volume(sandbox: Sandbox,
     del spec["architecture"]
     variables = {
         **environment(),
-        "PYTHONPATH": str(installed),
+        "PYTHONPATH": isolated_python_path(installed),
         "PULUMI_BACKEND_URL": f"file://{sandbox.folder}",
         "PULUMI_CONFIG_PASSPHRASE": "a passphrase for tests",
     }

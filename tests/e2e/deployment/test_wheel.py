@@ -27,7 +27,6 @@ def example_stack(sandbox: Sandbox, folder: Path, programs: Path) -> Stack:
     stack = Stack(project, "test", backend=sandbox.folder / "backend", namespace=namespace)
     others = [folder for folder in os.get_exec_path(stack.env) if Path(folder) != Path(sys.prefix, "bin")]
     stack.env["PATH"] = os.pathsep.join([str(programs), *others])
-    stack.env.pop("PYTHONPATH", None)
     sandbox.stacks.append(stack)
     stack.init()
     plain = (f"kubernetes:context={CONTEXT}", f"namespace={namespace}", f"storageClass={STORAGE_CLASS}")

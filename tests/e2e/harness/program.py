@@ -27,6 +27,7 @@ import yaml
 from tests.e2e.harness.environment import CHECKOUT, environment
 from tests.e2e.harness.events import EventLog
 from tests.e2e.harness.processes import all_processes, command_line, descendants, session_of
+from tests.package import isolated_python_path
 
 UP_TIMEOUT_S = 180.0
 CONTEXT = "valkey-local"
@@ -212,6 +213,7 @@ class Stack:
             "PULUMI_CONFIG_PASSPHRASE": "a passphrase for tests",
             "PULUMI_DEBUG_COMMANDS": "true",  # enables --event-log
             "PULUMI_SKIP_UPDATE_CHECK": "true",
+            "PYTHONPATH": isolated_python_path(),
         }
         self.results: list[Result] = []
         self._running: list[Running] = []

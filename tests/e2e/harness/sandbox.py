@@ -9,6 +9,7 @@ from tests.e2e.harness.client import PYTHON, Client
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import GROUPS, Kube
 from tests.e2e.harness.program import Stack, create_project
+from tests.package import isolated_python_path
 
 INSTANCE = "sessions"
 PREFIX = "e2e-"
@@ -83,7 +84,7 @@ class Sandbox:
         self._namespaces.add(stack.namespace)
         self.stacks.append(stack)
         if site:
-            stack.env["PYTHONPATH"] = str(site)
+            stack.env["PYTHONPATH"] = isolated_python_path(site)
         stack.init()
         stack.configure({INSTANCE: small() if config is None else config}, **more)
         return stack

@@ -1,0 +1,48 @@
+"""The project's `__main__.py`, with and without an installed checkout."""
+
+import json
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from tests.package import CHECKOUT, isolated_python_path
+from tests.unit.components.recording import record
+
+PROGRAM = CHECKOUT / "__main__.py"
+#: Pulumi's language host prints a RunError without a traceback.
+HOST = """
+import runpy, sys, pulumi
+try:
+    runpy.run_path(sys.argv[1])
+except pulumi.RunError as error:
+    sys.exit(str(error))
+"""
+
+
+def test_program_exports_each_instance_and_creates_its_namespace_first() -> None:
+    config = {"valkey:instances": json.dumps({"cache": {"architecture": "replica"}})}
+
+    def run() -> dict[str, Any]:
+        with mock.patch("pulumi.export") as export:
+            runpy.run_path(str(PROGRAM))
+        return dict(call.args for call in export.call_args_list)
+
+    with mock.patch("valkey_components.settings.read_stack_config", return_value=(config, frozenset())):
+        program = record(run)
+    assert program.outputs["cache"]["secretName"] == "cache-auth"
+    assert "Namespace valkey" in program.below("StatefulSet cache-s0")
+
+
+@pytest.mark.parametrize("leftover", ["", "valkey_components/__pycache__"], ids=["new clone", "updated from 0.3"])
+def test_program_says_how_to_install_the_checkout(tmp_path: Path, leftover: str) -> None:
+    (tmp_path / leftover).mkdir(parents=True, exist_ok=True)
+    command = [sys.executable, "-c", HOST, PROGRAM]
+    env = {"PYTHONPATH": isolated_python_path()}
+    result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+    assert "pip install --no-deps -e ." in result.stderr
+    assert "Traceback" not in result.stderr
