@@ -80,7 +80,7 @@ class Result:
 
 def load(benchmark: str) -> Result:
     """Read `results/<benchmark>.json` and evaluate it against the benchmark's current targets."""
-    module = import_module(f"bench.{benchmark}")
+    module = import_module(f"dev.bench.{benchmark}")
     saved = json.loads((RESULTS / f"{benchmark}.json").read_text())
     rows: list[Row] = module.rows(TypeAdapter(list[module.Sample]).validate_python(saved["samples"]))
     return Result(saved["date"], saved["revision"], {row.name: row for row in rows})

@@ -27,6 +27,7 @@ nav:
   - Contribute:
       - CONTRIBUTING.md
       - docs/architecture.md
+      - components/README.md
       - Benchmarks: dev/bench/README.md
       - SECURITY.md
   - Decisions: docs/adr/

@@ -42,6 +42,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.13", cache: pip}
       - run: python -m pip install --require-hashes -r requirements.txt
+      - run: python -m pip install --no-deps --no-build-isolation -e .
       - uses: pulumi/actions@v6  # without `command`, the action only installs the CLI
       - name: write the kubeconfig
         run: |
@@ -90,6 +91,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.13", cache: pip}
       - run: python -m pip install --require-hashes -r requirements.txt
+      - run: python -m pip install --no-deps --no-build-isolation -e .
       - uses: pulumi/actions@v6
       - name: write the kubeconfig
         run: |
@@ -147,6 +149,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.13", cache: pip}
       - run: python -m pip install --require-hashes -r requirements.txt
+      - run: python -m pip install --no-deps --no-build-isolation -e .
       - uses: pulumi/actions@v6
       - name: write the kubeconfig
         run: |

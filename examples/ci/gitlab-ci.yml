@@ -16,6 +16,7 @@ stages: [preview, dev, staging, prod, drift]
     - python -m venv .venv
     - . .venv/bin/activate
     - python -m pip install --require-hashes -r requirements.txt
+    - python -m pip install --no-deps --no-build-isolation -e .
 
 # Check the files of all stacks against the schema. This needs no credentials.
 validate:

@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.package import CHECKOUT, create_venv
+from tests.package import CHECKOUT, create_venv, install_editable
 
 
 def assert_runs(python: Path, code: str, folder: Path) -> None:
@@ -14,9 +14,10 @@ def assert_runs(python: Path, code: str, folder: Path) -> None:
 
 def test_program_and_pack_import_with_only_requirements_txt(tmp_path: Path) -> None:
     python = create_venv(tmp_path / "venv", "--require-hashes", "-r", "requirements.txt")
+    install_editable(python)
     assert_runs(
         python,
-        "import settings, valkey_components, valkeyctl.cli.main, valkeyctl.providers.assignment, policies.pack",
+        "import valkey_components.settings, valkeyctl.cli.main, valkeyctl.providers.assignment, policies.pack",
         CHECKOUT,
     )
 

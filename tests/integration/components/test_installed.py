@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.package import CHECKOUT, install_package
+from tests.package import CHECKOUT, install_package, isolated_python_path
 from valkey_components.manifests.pod.code import server_code
 
 pytestmark = pytest.mark.core
@@ -56,7 +56,7 @@ def test_installed_package_works_in_another_program(program: Path) -> None:
     result = subprocess.run(
         [sys.executable, "program.py"],
         cwd=program,
-        env={**os.environ, "PYTHONPATH": str(program / "site")},
+        env={**os.environ, "PYTHONPATH": isolated_python_path(program / "site")},
         capture_output=True,
         text=True,
         timeout=120,
@@ -77,9 +77,10 @@ def test_installed_package_contains_all_source_files(program: Path) -> None:
     assert [path.name for path in site.glob("*.dist-info/licenses/*")] == ["LICENSE"]
     for name in ("valkey_components", "valkeyctl"):
         sources = {
-            path.relative_to(CHECKOUT / name)
-            for path in (CHECKOUT / name).rglob("*")
-            if path.suffix in {".py", ".pyi", ".sh", ".json", ".txt", ".typed"} and "__pycache__" not in path.parts
+            path.relative_to(CHECKOUT / "components" / name)
+            for path in (CHECKOUT / "components" / name).rglob("*")
+            if path.suffix in {".py", ".sh", ".json", ".txt", ".typed"} and "__pycache__" not in path.parts
         }
+        assert Path("py.typed") in sources
         missing = {str(path) for path in sources if not (site / name / path).exists()}
         assert missing == set()

@@ -15,7 +15,7 @@ from dev.bench.table import report
 
 @pytest.mark.parametrize("path", sorted(record.RESULTS.iterdir()), ids=lambda path: path.name)
 def test_saved_result_matches_its_benchmark_schema(path: Path) -> None:
-    benchmark, result = import_module(f"bench.{path.stem}"), json.loads(path.read_text())
+    benchmark, result = import_module(f"dev.bench.{path.stem}"), json.loads(path.read_text())
     samples = TypeAdapter(list[benchmark.Sample]).validate_python(result["samples"])
     assert [asdict(sample) for sample in samples] == result["samples"]
     assert {"date", "revision"} <= result.keys()

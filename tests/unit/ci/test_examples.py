@@ -60,3 +60,9 @@ def test_gitlab_merge_request_gets_only_dev_credentials() -> None:
     unreviewed = [job for job in jobs.values() if "merge_request_event" in str(job)]
     assert [job["variables"] for job in unreviewed if "extends" in job] == [{"STACK": "dev"}]
     assert not any("parallel" in job or "environment" in job for job in unreviewed)
+
+
+@pytest.mark.parametrize("example", [GITHUB, GITLAB], ids=lambda path: path.name)
+def test_every_job_with_the_requirements_installs_the_checkout(example: Path) -> None:
+    text = example.read_text()
+    assert text.count("--no-build-isolation -e .") == text.count("-r requirements.txt") > 0

@@ -55,8 +55,12 @@ def test_type_tokens_and_pickled_provider_paths_are_unchanged() -> None:
 
 def test_every_provider_class_is_listed() -> None:
     for package in PACKAGES:
-        for source in sorted((CHECKOUT / package).rglob("*.py")):
+        for source in sorted((CHECKOUT / "components" / package).rglob("*.py")):
             if "Provider" in source.read_text():
-                import_module(".".join(source.relative_to(CHECKOUT).with_suffix("").parts).removesuffix(".__init__"))
+                import_module(
+                    ".".join(source.relative_to(CHECKOUT / "components").with_suffix("").parts).removesuffix(
+                        ".__init__"
+                    )
+                )
     defined = {path for path in subclass_paths(dynamic.ResourceProvider) if path.partition(".")[0] in PACKAGES}
     assert defined - BASE_CLASSES == set(PROVIDERS.values())
