@@ -58,6 +58,7 @@ from .validation import (
     memory_bytes,
     raise_problems,
     size_bytes,
+    until_unresolved,
 )
 
 #: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
@@ -375,9 +376,11 @@ class InstanceSettings(ComponentSettings):
         return self.bootstrap if self.followed_source is None else None
 
     def _problems(self) -> Iterator[Problem]:
-        # The manifests parse these values. They come first, so that no unrelated unknown Output postpones their check.
-        for problem in _directive_problems(self):
+        # The manifests would fail on these mistakes, so no unrelated unknown Output may postpone their rules.
+        for problem in until_unresolved(lambda: _directive_problems(self)):
             yield Problem(("config", *problem.path), problem.value, problem.reason)
+        if self.bootstrap is not None:
+            yield from bootstrap_problems(self.bootstrap, own=self.backup, is_cluster=self.cluster_mode)
         yield from super()._problems()
 
 
@@ -432,8 +435,6 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     if args.paused and args.persistence is None:
         reason = "requires persistence, because stopping the Pods would lose their data; add it in an earlier update"
         yield Problem(("paused",), args.paused, reason)
-    if args.bootstrap is not None:
-        yield from bootstrap_problems(args.bootstrap, own=args.backup, is_cluster=args.cluster_mode)
     if args.standby is not None:
         yield from standby_problems(
             args.standby, is_cluster=args.cluster_mode, has_bootstrap=args.bootstrap is not None

@@ -73,6 +73,12 @@ def raise_problems(problems: Iterable[Problem]) -> None:
         raise error_with(found)
 
 
+def until_unresolved(rules: Callable[[], Iterable[Problem]]) -> Iterable[Problem]:
+    """Yield the problems that `rules` find before they read an Output. `Inputs` runs them again with its value."""
+    with suppress(UnresolvedError):
+        yield from rules()
+
+
 def error_with(problems: Iterable[Problem], known: Iterable[ErrorDetails] = ()) -> ValidationError:
     """Return one ValidationError with the `problems` and the `known` errors of pydantic."""
     found = [InitErrorDetails(type=_rule(p.reason), loc=p.path, input=p.value) for p in problems]
@@ -330,12 +336,7 @@ class Model(DeferrableModel):
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
-        # The rules stop at the first deferred field. `Inputs` runs them again with the values.
-        found: list[Problem] = []
-        with suppress(UnresolvedError):
-            for problem in self._problems():
-                found.append(problem)  # noqa: PERF402 - `list` would discard the problems before that field
-        raise_problems(found)
+        raise_problems(until_unresolved(self._problems))
         return self
 
 

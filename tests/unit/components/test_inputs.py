@@ -286,6 +286,11 @@ def test_unrelated_unknown_value_does_not_hide_an_invalid_directive(key: str) ->
     assert "config.maxmemory" in message
 
 
+def test_unknown_image_does_not_hide_a_bootstrap_without_storage() -> None:
+    message = error_of(ValkeyCluster, lambda: {"bootstrap": {"backup": {}}, "image": unknown()}, preview=True)
+    assert "requires s3, azure, gcs or pvc" in message
+
+
 @pytest.mark.parametrize("error", [KeyError, ValueError])
 def test_bug_in_a_manifest_is_not_taken_for_an_unknown_value(error: type[Exception]) -> None:
     with mock.patch("valkey_components.servers.persists_data", side_effect=error), pytest.raises(error):
