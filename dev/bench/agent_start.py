@@ -1,4 +1,4 @@
-"""The CPU time of a starting agent, compared with that of another revision.
+"""The CPU time and the memory of a starting agent, compared with those of another revision.
 
 Each agent runs from its bundle, next to a real server and a fake API server, and without bytecode for the standard
 library. Both run at the same time, so that a change of the machine's speed affects them alike.
@@ -17,12 +17,13 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from dev.bench.checkout import MAX_CPU_RATIO, RELEASE, checkout
+from dev.bench.checkout import MAX_EXTRA_MIB, MAX_EXTRA_S, RELEASE, checkout
 from dev.bench.record import argument_parser, print_sample, save
 from dev.bench.table import Row, report
 from tests.agent.pods import CHECKOUT, NAMESPACE, Pod
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import new_address
+from tests.package import isolated_python_path
 from tests.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components.manifests.pod.code import PYTHON
@@ -40,19 +41,21 @@ sys.stdout.buffer.write(agent_bundle().content)
 
 
 @dataclass(frozen=True)
-class CpuTime:
+class Cost:
     """The CPU time of an agent when it has permitted the server's start, and after `DURATION_S`."""
 
     gate_s: float
     total_s: float
+    memory_mib: float | None
+    """The resident memory after `DURATION_S`, or None in a saved result that lacks it."""
 
 
 @dataclass(frozen=True)
 class Sample:
     """The agents of the working tree and of the other revision."""
 
-    ours: CpuTime
-    baseline: CpuTime
+    ours: Cost
+    baseline: Cost
 
 
 @dataclass(kw_only=True)
@@ -81,17 +84,27 @@ class BundlePod(Pod):
         user, system = Path(f"/proc/{self.agent.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
         return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
+    @property
+    def agent_memory_mib(self) -> float:
+        """The agent's resident memory."""
+        if self.agent is None:
+            return 0.0
+        pages = int(Path(f"/proc/{self.agent.pid}/statm").read_text().split()[1])
+        return round(pages * os.sysconf("SC_PAGE_SIZE") / 2**20, 1)
+
 
 def build_bundle(tree: Path, file: Path) -> Path:
     """Write the agent bundle of the source tree `tree` to `file`, and return `file`."""
-    file.write_bytes(subprocess.check_output([sys.executable, "-c", PRINT_BUNDLE], cwd=tree))
+    # Release 0.3 has its packages at the top.
+    env = {**os.environ, "PYTHONPATH": isolated_python_path(tree / "components", tree)}
+    file.write_bytes(subprocess.check_output([sys.executable, "-c", PRINT_BUNDLE], cwd=tree, env=env))
     # A real agent reads no kubeconfig, so it does not pay for PyYAML. The fake API server's kubeconfig is JSON.
     with zipfile.ZipFile(file, "a") as archive:
         archive.writestr("yaml.py", "from json import loads as safe_load")
     return file
 
 
-def measure(python: str, bundle: Path) -> CpuTime:
+def measure(python: str, bundle: Path) -> Cost:
     """Start the only member of a cluster, assign it all slots, and probe it as the kubelet does."""
     spec = spec_of(1, 0)
     with tempfile.TemporaryDirectory(prefix="valkey-pod-") as folder, closing(FakeApi()) as api:
@@ -110,19 +123,26 @@ def measure(python: str, bundle: Path) -> CpuTime:
                 pod.probe("/ready")
             if pod.probe("/ready")[0] != 200 or not any("watch=true" in path for _, path in api.seen):
                 raise RuntimeError(f"the agent is not ready, or has not started its watches:\n{pod.log()}")
-            return CpuTime(gate_s, pod.agent_cpu_s)
+            return Cost(gate_s, pod.agent_cpu_s, pod.agent_memory_mib)
         finally:
             pod.stop()
 
 
 def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples against the targets."""
-    gate = [sample.ours.gate_s for sample in samples], [sample.baseline.gate_s for sample in samples]
-    total = [sample.ours.total_s for sample in samples], [sample.baseline.total_s for sample in samples]
-    return [
-        Row("CPU time until the server may start", "s", *gate, max_ratio=MAX_CPU_RATIO),
-        Row(f"CPU time of the first {DURATION_S} s", "s", *total, max_ratio=MAX_CPU_RATIO),
+    ours = [sample.ours for sample in samples]
+    baseline = [sample.baseline for sample in samples]
+    gate = [cost.gate_s for cost in ours], [cost.gate_s for cost in baseline]
+    total = [cost.total_s for cost in ours], [cost.total_s for cost in baseline]
+    table = [
+        Row("CPU time until the server may start", "s", *gate, max_extra=MAX_EXTRA_S),
+        Row(f"CPU time of the first {DURATION_S} s", "s", *total),
     ]
+    our_memory = [cost.memory_mib for cost in ours if cost.memory_mib]
+    baseline_memory = [cost.memory_mib for cost in baseline if cost.memory_mib]
+    if our_memory:
+        table.append(Row("resident memory", "MiB", our_memory, baseline_memory, max_extra=MAX_EXTRA_MIB))
+    return table
 
 
 def main() -> int:

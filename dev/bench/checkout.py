@@ -11,8 +11,10 @@ from tests.releases import commits
 
 RELEASE = "0.3.0"
 """The release with which the benchmarks compare the working tree."""
-MAX_CPU_RATIO = 1.1
-"""The target for the CPU time of the working tree, relative to that of `RELEASE`."""
+MAX_EXTRA_S = 1
+"""The seconds that a command, or the start of a Pod, may take longer than with `RELEASE`."""
+MAX_EXTRA_MIB = 10
+"""The memory that an agent may use beyond that of `RELEASE`."""
 
 
 @contextmanager

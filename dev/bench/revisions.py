@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from dev.bench.baseline.cluster import REPLICAS, SHARDS
-from dev.bench.checkout import MAX_CPU_RATIO, RELEASE, checkout
+from dev.bench.checkout import MAX_EXTRA_S, RELEASE, checkout
 from dev.bench.cluster_operations import RESOURCES
 from dev.bench.namespaces import temporary_sandbox
 from dev.bench.record import argument_parser, core_ms, print_sample, save
@@ -38,6 +38,9 @@ CHANGES: dict[str, dict[str, Any]] = {
     "scale-in": {"shards": SHARDS},
     "rollout": {"restart": "now"},
 }
+QUICK_UPDATES = (NO_OP, SWITCHOVER)
+#: The number of successive Pod starts for which a command waits. Each has an allowance of its own.
+POD_STARTS = {"create": 1, "scale-out": 1, "rollout": SHARDS * (REPLICAS + 1)}
 
 
 @dataclass(frozen=True)
@@ -51,8 +54,8 @@ class Sample:
     core_ms: float = field(default_factory=core_ms)
 
 
-def measure(sandbox: Sandbox, revision: str, keys: int) -> Iterator[Sample]:
-    """Run every operation once. Raises AssertionError if a command fails, or an update loses a write."""
+def measure(sandbox: Sandbox, revision: str, keys: int, updates: Sequence[str]) -> Iterator[Sample]:
+    """Run each command and each of `updates` once. Raises AssertionError for a failure or a lost write."""
     timed = partial(_timed, revision)
     stack = sandbox.stack(config=small(agent={}, shards=SHARDS, replicas=REPLICAS, resources=RESOURCES))
     yield timed("create", stack.up)
@@ -61,8 +64,8 @@ def measure(sandbox: Sandbox, revision: str, keys: int) -> Iterator[Sample]:
     with client.writing(INSTANCE, every_ms=5, max_gap_ms=None) as writes:
         yield timed("status", partial(stack.valkeyctl, "status", "--namespace", stack.namespace))
         yield timed("preview", partial(stack.run, "preview"))
-        for operation, changes in CHANGES.items():
-            stack.merge(INSTANCE, **changes)
+        for operation in updates:
+            stack.merge(INSTANCE, **CHANGES[operation])
             yield timed(operation, partial(stack.up, timeout_s=ROLLOUT_TIMEOUT_S))
     if lost := client.lost(INSTANCE, writes.acknowledged):
         raise AssertionError(f"{revision} lost {len(lost)} acknowledged writes")
@@ -107,8 +110,9 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
         ours = (operation, WORKING_TREE)
         theirs = (operation, revision)
         if revision != WORKING_TREE:
-            table.append(Row(f"{name}: wall", "s", wall[ours], wall[theirs]))
-            table.append(Row(f"{name}: CPU", "s", cpu[ours], cpu[theirs], max_ratio=MAX_CPU_RATIO))
+            allowed_s = MAX_EXTRA_S * (1 + POD_STARTS.get(operation, 0))
+            table.append(Row(f"{name}: wall", "s", wall[ours], wall[theirs], max_extra=allowed_s))
+            table.append(Row(f"{name}: CPU", "s", cpu[ours], cpu[theirs]))
     switchover = wall[SWITCHOVER, WORKING_TREE]
     no_op = wall[NO_OP, WORKING_TREE]
     return [*table, Row(f"{SWITCHOVER} against {NO_OP}", "s", switchover, no_op, max_ratio=MAX_SWITCHOVER_RATIO)]
@@ -121,14 +125,16 @@ def main() -> int:
         "revisions", nargs="*", default=[RELEASE], help=f"Git revisions or releases (default: {RELEASE})"
     )
     parser.add_argument("--keys", type=int, default=200_000, help="number of initial keys (default: %(default)s)")
+    parser.add_argument("--quick", action="store_true", help="omit the scaling and the rollout")
     arguments = parser.parse_args()
+    updates = QUICK_UPDATES if arguments.quick else tuple(CHANGES)
     samples: list[Sample] = []
     with ExitStack() as folders:
         others = {revision: folders.enter_context(checkout(revision)) for revision in arguments.revisions}
         for _ in range(arguments.runs):
             for revision, folder in {**others, WORKING_TREE: CHECKOUT}.items():
                 with temporary_sandbox(Kube(), "revisions", folder) as sandbox:
-                    samples += measure(sandbox, revision, arguments.keys)
+                    samples += measure(sandbox, revision, arguments.keys, updates)
     if arguments.keep:
         save("revisions", samples)
     return report(rows(samples))

@@ -11,6 +11,7 @@ class Row:
 
     `baseline` holds the baseline's values from the same runs, or nothing if there is no baseline. `at_most` is the
     target for the median of `ours`, or for its maximum if `every_run` is set. `max_ratio` is the target for `ratio`.
+    `max_extra` is the amount, in `unit`, by which the median may exceed that of the baseline.
     """
 
     name: str
@@ -20,6 +21,7 @@ class Row:
     at_most: float | None = None
     every_run: bool = False
     max_ratio: float | None = None
+    max_extra: float | None = None
 
     @property
     def ratio(self) -> float | None:
@@ -36,12 +38,16 @@ class Row:
             parts.append(f"≤ {self.at_most:g} {self.unit}".rstrip() + (" in every run" if self.every_run else ""))
         if self.max_ratio is not None:
             parts.append(f"ratio ≤ {self.max_ratio:.3g}")
+        if self.max_extra is not None:
+            parts.append(f"≤ baseline + {self.max_extra:g} {self.unit}")
         return ", ".join(parts)
 
     @property
     def missed(self) -> bool:
         """Whether a target is missed."""
         value = max(self.ours) if self.every_run else statistics.median(self.ours)
+        if self.max_extra is not None and value > statistics.median(self.baseline) + self.max_extra:
+            return True
         too_slow = self.max_ratio is not None and (self.ratio is None or self.ratio > self.max_ratio)
         return too_slow or (self.at_most is not None and value > self.at_most)
 

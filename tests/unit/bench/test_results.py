@@ -10,7 +10,7 @@ import pytest
 from pydantic import TypeAdapter
 
 from dev.bench import record, stuck_rollout, summary
-from dev.bench.table import report
+from dev.bench.table import Row, report
 
 
 @pytest.mark.parametrize("path", sorted(record.RESULTS.iterdir()), ids=lambda path: path.name)
@@ -38,3 +38,8 @@ def test_chart_shows_the_saved_results() -> None:
 def test_stuck_rollout_repair_over_60_s_misses_target(slowest_s: int, exit_code: int) -> None:
     samples = [stuck_rollout.Sample(seconds, 0, core_ms=45) for seconds in (1, 1, slowest_s)]
     assert report(stuck_rollout.rows(samples)) == exit_code
+
+
+@pytest.mark.parametrize(("ours_s", "exit_code"), [(11, 0), (11.5, 1)])
+def test_allowance_is_added_to_the_baseline(ours_s: float, exit_code: int) -> None:
+    assert report([Row("preview", "s", [ours_s], [10], max_extra=1)]) == exit_code
