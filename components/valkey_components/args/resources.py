@@ -36,8 +36,8 @@ def _bytes(value: object, unit: Callable[[int], str]) -> str:
     if size < MIN_BYTES:
         bare = str(value).isdigit() and size < 10_000
         hint = f"did you mean {value}{unit(size)}?" if bare else "the minimum is 1Mi"
-        unit = "byte" if size == 1 else "bytes"
-        fail(f"{size} {unit}; {hint}")
+        noun = "byte" if size == 1 else "bytes"
+        fail(f"{size} {noun}; {hint}")
     if size > MAX_MEMORY:
         fail("is too large")
     return str(value)

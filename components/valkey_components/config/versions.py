@@ -30,8 +30,8 @@ REPOSITORY = "valkey/valkey"
 RELEASES = {"8.0": "8.0.14", "8.1": "8.1.13", "9.0": "9.0.9", "9.1": "9.1.5"}
 DEFAULT_VERSION = "9.1"
 #: The oldest and the newest supported minor version.
-OLDEST = (8, 0)
-NEWEST = (9, 1)
+OLDEST: tuple[int, int] = (8, 0)
+NEWEST: tuple[int, int] = (9, 1)
 SUPPORTED = f"Valkey {OLDEST[0]}.{OLDEST[1]} to {NEWEST[0]}.{NEWEST[1]}"
 
 _RELEASE = re.compile(r"((?:0|[1-9]\d*)\.(?:0|[1-9]\d*))(?:\.(?:0|[1-9]\d*))?")
