@@ -89,6 +89,8 @@ __all__ = [
     "ImagePullSecretDict",
     "InPlace",
     "InPlaceDict",
+    "InstanceRollout",
+    "InstanceRolloutDict",
     "IssuerReference",
     "IssuerReferenceDict",
     "JobResources",
@@ -462,6 +464,7 @@ class FailoverArgsDict(TypedDict, total=False):
     paused: bool
     allow_data_loss: Input[bool]
     allow_downtime: bool
+    rollout: Input[instance.InstanceRollout | InstanceRolloutDict]
     primary: Input[int | None]
     switchover: Input[replication.Switchover | SwitchoverDict | None]
     min_replicas_to_write: Input[int | None]
@@ -505,6 +508,12 @@ class InPlaceDict(TypedDict, total=False):
 
     token: Required[Input[str]]
     backup_first: Input[bool]
+
+
+class InstanceRolloutDict(TypedDict, total=False):
+    """The arguments of `InstanceRollout` as a dict."""
+
+    extra_copy: Input[Literal["Preferred", "Required", "Disabled"]]
 
 
 class IssuerReferenceDict(TypedDict, total=False):
@@ -645,6 +654,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     paused: bool
     allow_data_loss: Input[bool]
     allow_downtime: bool
+    rollout: Input[instance.InstanceRollout | InstanceRolloutDict]
     primary: Input[int | None]
     switchover: Input[replication.Switchover | SwitchoverDict | None]
     min_replicas_to_write: Input[int | None]
@@ -673,6 +683,7 @@ class RetentionDict(TypedDict, total=False):
 class RolloutDict(TypedDict, total=False):
     """The arguments of `Rollout` as a dict."""
 
+    extra_copy: Input[Literal["Preferred", "Required", "Disabled"]]
     max_parallel_shards: Input[int | None]
 
 
@@ -1012,6 +1023,9 @@ if TYPE_CHECKING:
     class InPlace(bootstrap.InPlace):
         def __init__(self, **args: Unpack[InPlaceDict]) -> None: ...
 
+    class InstanceRollout(instance.InstanceRollout):
+        def __init__(self, **args: Unpack[InstanceRolloutDict]) -> None: ...
+
     class IssuerReference(networking.IssuerReference):
         def __init__(self, **args: Unpack[IssuerReferenceDict]) -> None: ...
 
@@ -1165,6 +1179,7 @@ else:
     Hostnames = access.Hostnames
     ImagePullSecret = pod.ImagePullSecret
     InPlace = bootstrap.InPlace
+    InstanceRollout = instance.InstanceRollout
     IssuerReference = networking.IssuerReference
     JobResources = backup.JobResources
     Migration = cluster.Migration

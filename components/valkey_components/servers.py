@@ -24,7 +24,7 @@ from valkeyctl.kube.labels import (
     verify_name,
     workload_name,
 )
-from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
+from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL, ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers.assignment_args import ServerArgs
 from valkeyctl.providers.preflight import PreflightArgs
@@ -112,15 +112,20 @@ class Servers(Generic[ArgsT_co]):
 
     @property
     def max_replicas(self) -> int:
-        """The most replicas that a shard has at any time, including a temporary one."""
-        return self.args.replicas or int(self.workload_kind is WorkloadKind.STATEFULSET)
+        """The most replicas that a shard has at any time, including temporary ones."""
+        if self.workload_kind is WorkloadKind.DEPLOYMENT:
+            return self.args.replicas
+        return max(self.args.replicas, EXTRA_ORDINAL)
 
     def _may_add_replica(self) -> bool:
         """Return whether a rollout adds a temporary replica. Outside clients could not follow a redirection to one."""
         args = self.args
         is_exposed = str(Member(0, 0)) in args.exposed_services
-        return self.max_replicas > args.replicas and not (
-            is_exposed or args.paused or args.allow_downtime or args.followed_source
+        can_grow = self.workload_kind is WorkloadKind.STATEFULSET
+        return (
+            can_grow
+            and not args.replicas
+            and not (is_exposed or args.paused or args.allow_downtime or args.followed_source)
         )
 
     @property
@@ -252,6 +257,7 @@ class Servers(Generic[ArgsT_co]):
             workload_revision=derive(self.revision),
             volumes=derive(lambda: workloads.volumes_of(args.persistence)),
             may_add_replica=derive(self._may_add_replica),
+            extra_copy=derive(lambda: args.rollout.extra_copy),
             version=derive(lambda: version_label(args.server_image)),
             paused=args.paused,
             access=derive(lambda: access_input(args.networking.access, args.exposed_services)),

@@ -1,7 +1,7 @@
 """The duration of a rolling update of a larger cluster, with the default batch size and one shard at a time.
 
 All rollouts replace every Pod of the same deployment through `restart`, while a client writes every 5 ms. The baseline
-sets `rollout.maxParallelShards` to 1.
+sets `rollout.maxParallelShards` to 1. Neither has extra copies; `extra_copy` measures those.
 """
 
 import sys
@@ -19,13 +19,14 @@ from tests.e2e.harness.sandbox import INSTANCE, small
 TARGET_RATIO = 0.6
 KEYS_PER_SHARD, VALUE_BYTES = 1000, 1024
 UP_TIMEOUT_S = 900
-SERIAL = {"maxParallelShards": 1}
+IN_PLACE = {"extraCopy": "Disabled"}
+SERIAL = {**IN_PLACE, "maxParallelShards": 1}
 
 
 def measure(kube: Kube, shards: int, runs: int) -> list[Sample]:
     """Deploy a cluster with one replica per shard, and roll it out twice per run."""
     with temporary_sandbox(kube, "rollout") as sandbox:
-        config = small(agent={}, shards=shards)
+        config = small(agent={}, shards=shards, rollout=IN_PLACE)
         stack = sandbox.stack(config=config)
         stack.up(timeout_s=UP_TIMEOUT_S)
         workload = Workload(kube, stack.namespace, sandbox.client(stack))

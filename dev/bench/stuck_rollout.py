@@ -38,7 +38,7 @@ def break_rollout(kube: Kube, stack: Stack, config: dict[str, Any]) -> None:
     """Leave two replicas of different shards unable to start, and the stack configured with a missing image."""
     namespace = stack.namespace
     before = pod_uids(kube, namespace)
-    stack.configure({INSTANCE: {**config, "image": MISSING_IMAGE}})
+    stack.configure({INSTANCE: {**config, "image": MISSING_IMAGE, "rollout": {"extraCopy": "Disabled"}}})
     stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
     after = pod_uids(kube, namespace)
     stuck = {pod for pod in after if after[pod] != before.get(pod)}

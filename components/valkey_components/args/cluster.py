@@ -16,7 +16,7 @@ from valkeyctl.dataplane.model import Migration as MigrationDefaults
 from ..config.versions import is_at_least, version_of
 from .access import cluster_problems, port_problems
 from .deferred import Plain
-from .instance import InstanceSettings, Location, common_problems, ordinal_problems
+from .instance import InstanceRollout, InstanceSettings, Location, common_problems, ordinal_problems
 from .validation import Model, Ordinal, Problem, between, fail, map_or
 
 _MIGRATION_DEFAULTS = MigrationDefaults()
@@ -52,12 +52,13 @@ class Takeover(Model):
     )
 
 
-class Rollout(Model):
+class Rollout(InstanceRollout):
     """Settings for the rolling update of a cluster's Pods."""
 
     max_parallel_shards: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] | None = Field(
         default=None,
-        description=f"Maximum number of shards to update at a time, from 1 to {MAX_SHARDS}. Defaults to a quarter of "
+        description=f"Maximum number of shards to update at a time, from 1 to {MAX_SHARDS}. Defaults to all shards if "
+        "they have an extra copy, and otherwise to a quarter of "
         "`shards`, rounded down, and at least 1. Within a shard, Pods are replaced one by one: first the replicas, "
         "each in sync before the next, and then the primary after a switchover.",
         examples=[2],

@@ -201,6 +201,18 @@ class Auth(Model):
     )
 
 
+class InstanceRollout(Model):
+    """Settings for the rolling update of the server Pods."""
+
+    extra_copy: Literal["Preferred", "Required", "Disabled"] = Field(
+        default="Preferred",
+        description="Whether a rollout first adds a temporary replica to each shard that has fewer than two replicas "
+        "and no persisted data, so that a crash during the rollout cannot lose the shard. If there is no room for it, "
+        "`Preferred` continues with a warning, and `Required` waits and then fails.",
+        examples=["Required"],
+    )
+
+
 class ComponentSettings(ObjectMetadata, PodSettings):
     """Spec keys that an instance shares with a standalone set of Sentinels."""
 

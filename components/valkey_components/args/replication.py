@@ -14,7 +14,14 @@ from valkeyctl.dataplane.sentinel.model import sentinel
 from ..names import sentinel_name_problem
 from .access import group_problems, port_problems
 from .deferred import Plain, UnresolvedError
-from .instance import InstanceSettings, Location, common_problems, ordinal_problems, too_few_replicas_reason
+from .instance import (
+    InstanceRollout,
+    InstanceSettings,
+    Location,
+    common_problems,
+    ordinal_problems,
+    too_few_replicas_reason,
+)
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
 from .validation import ON_OR_OFF, Model, Ordinal, Problem, ShortString, between, fail, map_or
@@ -89,6 +96,7 @@ class Switchover(Model):
 class ReplicationGroupSettings(InstanceSettings):
     """Spec keys of a replication group, shared by the `replica` and `failover` topologies."""
 
+    rollout: InstanceRollout = Field(default=InstanceRollout(), description="Settings for rolling updates.")
     primary: Ordinal | None = Field(
         default=None,
         description="Ordinal of the desired primary. `pulumi up` switches over to that member after it is in sync. A "

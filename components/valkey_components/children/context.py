@@ -171,10 +171,13 @@ class Children:
         service = name if identity.architecture == SENTINEL else headless_name(identity.instance)
         labels = identity.shard_selector(shard)
         claim = persistence and workloads.claim_spec(persistence, derive)
+        spec = workloads.statefulset_spec(service, labels, template, pods=0 if paused else size, claim=claim)
+        if shard is not None and spec.get("replicas"):
+            spec["replicas"] = self.preflight.shard_size(size)
         return kubernetes.apps.v1.StatefulSet(
             name,
             metadata=identity.metadata(name, shard=shard, annotations=self._storage_annotations(persistence)),
-            spec=workloads.statefulset_spec(service, labels, template, pods=0 if paused else size, claim=claim),
+            spec=spec,
             opts=self.object_options(*after, *claims, ignore_changes=workloads.IGNORED_CHANGES),
         )
 

@@ -28,6 +28,7 @@ class Milestone(Enum):
     KEYS_EVICTED = auto()  # The negated bytes in use.
     AOF_REWRITTEN = auto()  # The number of keys written.
     POD_REMOVED = auto()
+    PODS_STARTED = auto()  # The first member of a batch, and the negated number of Pods that have not started.
     PODS_STOPPED = auto()  # An instance, and the negated number of its remaining Pods.
     DATA_LOADED = auto()  # The bytes read from an AOF or RDB file at startup.
     RESPONDING = auto()

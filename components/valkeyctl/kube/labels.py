@@ -22,6 +22,8 @@ ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
 ROLE_LABEL = "valkeyctl/role"
 #: On a Pod that is not Ready: it does not have the last copy, so no PodDisruptionBudget selects it. Set by its agent.
 EVICTABLE_LABEL = "valkeyctl/evictable"
+#: Marks the Pod of a temporary replica, which the rules that spread the members do not count.
+TEMPORARY_LABEL = "valkeyctl/temporary"
 #: On a terminating Pod: its server is a primary, and keeps serving until a replica has its data.
 STILL_SERVING_ANNOTATION = "valkeyctl/still-serving"
 #: The name of a node, as the topology key for spreading Pods.

@@ -24,7 +24,7 @@ from valkeyctl.operations.auth.secret_distribution import describe_drift
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.props import endpoint_outputs
 from valkeyctl.operations.release import release_after_update
-from valkeyctl.operations.rollout.interim import has_temporary_replica, with_temporary_replica
+from valkeyctl.operations.rollout.interim import with_remaining_replicas
 from valkeyctl.operations.scale_in.replicas import departing_members
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.topology.external import with_external_addresses
@@ -100,13 +100,14 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
 
 
 def _compare_running(topology: Topology, status: InstanceStatus | None, query: DriftQuery) -> Observation:
-    """Compare an instance that is not paused. Without replicas, Pulumi does not notice surplus Pods (ADR 32)."""
+    """Compare an instance that is not paused. Pulumi does not notice temporary Pods (ADR 32)."""
     desired = topology.desired
-    if not desired.replicas and has_temporary_replica(status):
-        observation = replace(topology, desired=with_temporary_replica(desired)).compare(status, query)
+    current = with_remaining_replicas(desired, kube_client(desired.ref), status)
+    if current.temporary_members:
+        observation = replace(topology, desired=current).compare(status, query)
         return replace(observation, up_to_date=False, rollout=(*observation.rollout, "remove the temporary replicas"))
     observation = topology.compare(status, query)
-    has_surplus = not desired.replicas and departing_members(desired.ref, 0)
+    has_surplus = departing_members(desired.ref, desired.replicas)
     return replace(observation, up_to_date=False) if has_surplus else observation
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
+from enum import Enum
 from typing import Any
 
 from valkeyctl.dataplane.auth.users import UserSpec
@@ -90,6 +91,14 @@ def instance_ref_of(props: Props) -> InstanceRef:
         credentials=props.get("credentials"),
         added_metadata=None if is_unknown(added_metadata) else added_metadata,
     )
+
+
+class ExtraCopyMode(Enum):
+    """The values of `rollout.extraCopy`."""
+
+    PREFERRED = "Preferred"
+    REQUIRED = "Required"
+    DISABLED = "Disabled"
 
 
 ANY = "any"
@@ -209,6 +218,7 @@ class AssignmentInputs(DesiredState):
         workload_revision: Any string that changes when the Pod templates do.
         volumes: The members' volumes, or None in the state of release 0.1.
         may_add_replica: Whether the only member of a shard gets a temporary replica before its Pod is replaced.
+        extra_copy: Whether a rollout adds a third member to a shard whose data is only in memory.
         code_version: The value of `CODE_ANNOTATION` in a cluster's Pod templates.
         version: The Valkey version according to the image, or "" if it is unknown.
         migration: A cluster's slot migration settings.
@@ -243,6 +253,7 @@ class AssignmentInputs(DesiredState):
     workload_revision: str = ""
     volumes: Storage | None = None
     may_add_replica: bool = False
+    extra_copy: ExtraCopyMode = ExtraCopyMode.DISABLED
     code_version: str = ""
     version: str = ""
     migration: Migration = field(default_factory=Migration)

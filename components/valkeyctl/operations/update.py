@@ -9,37 +9,28 @@ from typing import Any
 
 from valkeyctl.backup.manifest import start_time_of
 from valkeyctl.backup.names import LATEST
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.errors import ChangeRefusedError, DeadlineExceededError, ValkeyctlError
-from valkeyctl.dataplane.model import Member, join_names, pluralize, pod_name
-from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.placement.tolerance import tolerance_in, tolerance_warning
-from valkeyctl.dataplane.replication.model import ReplicationView
-from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
+from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.labels import agent_name, backup_name
-from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.diagnosis import (
-    as_remedy,
-    mark_served_data,
-    overload_advice,
     paused_condition,
-    repair_advice,
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
-from valkeyctl.kube.pods.state import PodState, read_pod_states
-from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
+from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.records.status import (
     FailureDetails,
     InstanceStatus,
     keep_bootstrap_progress,
     read_status,
-    record_kubernetes_cluster,
     write_finished,
     write_status,
 )
@@ -48,32 +39,27 @@ from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config.verify import verify_config, verify_modules
 from valkeyctl.operations.data_loss import await_loss_reports, forget_removed_shards, report_new_losses
-from valkeyctl.operations.memory.eviction import prepare_lower_limit
-from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods.agents import replace_rejected_tokens
 from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.egress import EgressWatch
-from valkeyctl.operations.pods.repair import (
-    restore_replica_counts,
-    restore_selector_labels,
-    update_autoscaler_annotations,
-)
 from valkeyctl.operations.pods.watch import await_pods_gone, wait_for_sidecars
-from valkeyctl.operations.pods.zones import record_zones
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
-from valkeyctl.operations.release import read_release, release_after_update
+from valkeyctl.operations.release import release_after_update
 from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.interim import (
-    create_temporary_claims,
-    delete_temporary_claims,
-    has_temporary_replica,
-    interim_spec,
-    with_temporary_replica,
+    clean_up_temporary_replicas,
 )
-from valkeyctl.operations.scale_in.replicas import move_primaries
-from valkeyctl.operations.session import API_RETRY_S, AnySession, hold_update_lease, kube_client
+from valkeyctl.operations.session import API_RETRY_S, hold_update_lease, kube_client
+from valkeyctl.operations.stages import (
+    begin_stage,
+    pass_through_interim_spec,
+    publish,
+    record_new_warnings,
+    report_failure,
+    roll_out,
+)
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
 from valkeyctl.operations.updater import AnyUpdater, Topology, UpdateContext, health_outputs
 
@@ -131,7 +117,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         else:
             if formed_before and (replaced := replace_rejected_tokens(discovery, context)):
                 engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
-            _pass_through_interim_spec(topology, context, discovery)
+            pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
         write_finished(api, ref.namespace, ref.instance)
         # Only now have the members stopped redirecting clients to these ports.
@@ -142,99 +128,9 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     return outputs
 
 
-def _publish(desired: AssignmentInputs, api: Api, *, formed: bool, rolled_out: bool = False) -> str:
-    """Publish the desired state to the agents, which continue toward it if the update does not finish. Idempotent.
-
-    `rolled_out` means that no Pod has an outdated template. Returns the release that the instance now records.
-    Raises KubeError: the update must not continue while the agents have a different spec.
-    """
-    release = read_release(api, desired.ref)
-    if rolled_out or not (release or formed):
-        release = release_after_update(release, paused=desired.paused)
-    write_desired_state(api, desired.namespace, replace(desired.published(formed=formed), release=release))
-    return release
-
-
-def _record_new_warnings(recorder: EventRecorder, previous: DesiredState | None, spec: DesiredState) -> None:
-    """Record one Event for each configuration warning that the previous spec did not have."""
-    for reason, message in spec.warnings.items():
-        if previous is None or reason not in previous.warnings:
-            recorder.warning(reason, message)
-
-
 def _has_finished(status: InstanceStatus | None) -> bool:
     # An interrupted destroy has deleted the dynamic resource, which may not return to Pulumi's state.
     return status is not None and status.finished and not status.destroying
-
-
-def _pass_through_interim_spec(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> None:
-    """Roll out under the interim spec, if there is one, and switch back from any temporary replicas."""
-    desired = topology.desired
-    interim = interim_spec(desired, discovery, context.previous, formed=context.formed)
-    keeps_replicas = desired.replicas or (interim is not None and interim.has_temporary_replica)
-    if has_temporary_replica(context.previous) and not keeps_replicas:
-        _run_interim(replace(topology, desired=with_temporary_replica(desired)), context, rolls_out=False)
-    if interim is not None:
-        _run_interim(replace(topology, desired=interim), context, rolls_out=True)
-
-
-def _run_interim(topology: Topology, context: UpdateContext, *, rolls_out: bool) -> None:
-    desired = topology.desired
-    updater = topology.start_update(context)
-    reporter = context.reporter
-    _begin(updater, context)
-    try:
-        if rolls_out:
-            _roll_out(updater, BootstrapPhase(desired, context), context)
-            await_aofs(updater.session, reporter.deadline, context)
-        if desired.has_temporary_replica:
-            move_primaries(desired.ref, 0, updater, is_cluster=desired.cluster is not None)
-            first = {f"s{shard}": pod_name(desired.instance, Member(shard, 0)) for shard in range(desired.shards)}
-            reporter.write(replace(reporter.status, primaries=first))
-    except ValkeyctlError as error:
-        raise _report_failure(error, updater, reporter) from error
-    context.previous = read_status(context.api, desired.namespace, desired.instance)
-
-
-def _begin(updater: AnyUpdater, context: UpdateContext) -> None:
-    # Keep the previous spec in the status until `prepare` has passed: a cluster's capacity check may refuse the change,
-    # and a replication group must first leave the Sentinels that this spec names.
-    previous = context.previous
-    spec = (previous and previous.desired) or updater.session.desired.published(formed=False)
-    context.reporter.begin(previous, spec, formed=context.formed, finished=context.finished)
-
-
-def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateContext) -> str:
-    """Publish the updater's spec, reconcile the servers and replace the outdated Pods. Return the recorded release."""
-    session = updater.session
-    reporter = context.reporter
-    desired = updater.session.desired
-    if desired.backup_location:
-        record_kubernetes_cluster(context.api, session.ref.namespace, session.ref.instance)
-    updater.prepare()
-    bootstrap.prepare(updater)
-    if reporter.status.desired != (spec := desired.published(formed=False)):
-        reporter.write(replace(reporter.status, desired=spec))
-    previous = context.previous.desired if context.previous else None
-    _record_new_warnings(reporter.recorder, previous, spec)
-    release = _publish(desired, context.api, formed=context.formed)
-    secret_distribution.write_before_rollout(desired, previous, context.api)
-    prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
-    create_temporary_claims(desired, session.discovery)
-    reporter.record_steps(
-        restore_replica_counts(session.discovery, session.spec.members, temporary=desired.has_temporary_replica)
-    )
-    reporter.record_steps(
-        restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
-    )
-    has_stale_annotations = update_autoscaler_annotations(session.discovery, only_copies=True)
-    prepare_lower_limit(session, context)
-    zones = record_zones(session, context.previous.zones if context.previous else {})  # For the Pods of a rollout.
-    updater.reconcile()
-    if has_stale_annotations:
-        update_autoscaler_annotations(session.discovery, only_copies=False)
-    updater.apply_zones(record_zones(session, zones))
-    return release
 
 
 def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
@@ -243,11 +139,11 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     engine = context.engine
     session = updater.session
     bootstrap = BootstrapPhase(topology.desired, context)
-    _begin(updater, context)
+    begin_stage(updater, context)
     try:
-        release = _roll_out(updater, bootstrap, context)
-        if not topology.desired.replicas:
-            delete_temporary_claims(context.api, session.ref.namespace, session.ref.instance)
+        release = roll_out(updater, bootstrap, context)
+        if context.formed and topology.desired.replicas < EXTRA_ORDINAL:
+            clean_up_temporary_replicas(topology.desired, session.discovery, context)
         for warning in verify_config(session, reporter.deadline, updater, locked=bootstrap.is_locked):
             engine.warn(warning)
         verify_modules(session, topology.desired.modules)
@@ -256,26 +152,26 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
             _await_ready_pod(updater, context)
         _try_new_release(release, updater, context)
         context.check_interrupted()
-        release = _publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
+        release = publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
         updater.complete_upgrade()
         secret_distribution.write(topology.desired, context.api, engine)
         if bootstrap.is_due:
             # From the first key on, the agents must protect the data as they do in any formed instance.
             reporter.record_formed(updater.finish().health)
-            _publish(topology.desired, context.api, formed=True)
+            publish(topology.desired, context.api, formed=True)
             bootstrap.run(updater)
         result = updater.finish()
         forget_removed_shards(session)
         await_loss_reports(session, context)
         context.check_interrupted()  # Only the holder of the Lease may record success.
     except ValkeyctlError as error:
-        raise _report_failure(error, updater, reporter) from error
+        raise report_failure(error, updater, reporter) from error
     for condition in result.health.conditions:
         if condition.type == PERSISTENCE_HEALTHY and condition.status is Status.FALSE:
             engine.warn(condition.message)
     reporter.succeed(_with_tolerance(result.health, updater, context), result.summary)
     if not context.formed:
-        _publish(topology.desired, context.api, formed=True)
+        publish(topology.desired, context.api, formed=True)
     return {**result.outputs, **bootstrap.outputs, "formed": True, "release": release}
 
 
@@ -319,23 +215,6 @@ def _try_new_release(recorded: str, updater: AnyUpdater, context: UpdateContext)
         updater.reconcile()  # The Lease has kept the agents from repairing the instance meanwhile.
 
 
-def _report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: ProgressReporter) -> ValkeyctlError:
-    """Record the failure in the status, and return the error to show to the user."""
-    pods = updater.watch.read_pods(updater.session.spec.all_members)
-    view = getattr(error, "view", None)
-    if isinstance(view, View | ReplicationView):
-        pods = mark_served_data(pods, view.outcomes.values())
-        # The planner knows only that these members are missing, and its remedy may discard their data.
-        fixes = [*repair_advice(pods), *overload_advice(updater.session.ref.namespace, view.missing.values())]
-        error.remedy = " Alternatively: ".join(filter(None, (as_remedy(fixes), error.remedy)))
-    try:
-        health, risk = updater.diagnose(error)
-    except ValkeyctlError:
-        return reporter.fail(error, Phase.UNREACHABLE, pods)
-    reporter.record_health(health)
-    return reporter.fail(error, health.phase, pods, risk)
-
-
 def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> dict[str, Any]:
     """Publish the paused spec, wait until all Pods are gone, and return the outputs."""
     api = context.api
@@ -366,8 +245,8 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
         observer=context.reporter.observer,
     )
     write(status)
-    _record_new_warnings(recorder, previous.desired if previous else None, spec)
-    _publish(topology.desired, api, formed=context.formed)
+    record_new_warnings(recorder, previous.desired if previous else None, spec)
+    publish(topology.desired, api, formed=context.formed)
     try:
         for pods in (discovery, *own_sentinels):
             await_pods_gone(ref.instance, pods, spec.shards, context.reporter.deadline, context)
@@ -377,7 +256,7 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
         recorder.phase(str(Phase.DEGRADED), error.problem, warning=True)
         raise
     keep_bootstrap_progress(api, ref.namespace, ref.instance)
-    release = _publish(topology.desired, api, formed=context.formed, rolled_out=True)
+    release = publish(topology.desired, api, formed=context.formed, rolled_out=True)
     status, roles = topology.finish_pause(context, status)
     condition = paused_condition(())
     write(replace(status, phase=str(Phase.PAUSED), conditions=(condition,), finished=True, observed_at=""))
@@ -390,24 +269,6 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
         "formed": status.formed,
         "release": release,
     }
-
-
-def await_aofs(session: AnySession, deadline: Deadline, operation: Operation) -> None:
-    """Wait until no server is writing a complete AOF, so that each volume has its member's data. Read-only.
-
-    Raises DeadlineExceededError, or the errors of `operation`.
-    """
-    busy: list[str] = []
-    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
-        for _ in Poll("the servers to write their AOFs", deadline, _POLL_INTERVAL_S, operation):
-            servers = read_servers(pool, session.discovery())
-            if not (busy := [str(member) for member, server in servers.items() if server.aof_busy]):
-                return
-    raise DeadlineExceededError(
-        f"the AOF of {join_names(busy)} is incomplete",
-        cause="its rewrite is still running, or fails and is retried",
-        remedy="Check the server's log and the free space on its volume, then run `pulumi up` again.",
-    )
 
 
 def has_never_had_data(status: InstanceStatus | None, *, formed: bool) -> bool:

@@ -58,6 +58,7 @@ class ServerArgs:
     timeout_s: Input[float]
     allow_data_loss: Input[bool]
     may_add_replica: Input[bool]
+    extra_copy: Input[str]
     heal: Input[bool]
 
 

@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar
 
 import pulumi
 from pulumi import dynamic
 
+from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.pods.mutations import with_mutations
+from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.operations.change import Change, parse_preflight
 from valkeyctl.operations.leftovers import delete_leftovers
 from valkeyctl.operations.preflight import chain
@@ -21,12 +23,15 @@ from valkeyctl.operations.preflight.lost import is_lost
 from valkeyctl.operations.preflight.preview import preview
 from valkeyctl.operations.preparation.sequence import prepare_creation, prepare_update
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
+from valkeyctl.operations.rollout.interim import has_extra_copy
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 from valkeyctl.providers.run import Request
 
 T = TypeVar("T")
 
+#: The results of `check` that the Kubernetes objects depend on.
+_OBSERVED_KEYS = ("mutations", "restricted_endpoints", "has_extra_copy")
 _UPDATE_KEYS = (
     "owner",
     "former_owners",
@@ -48,8 +53,7 @@ _UPDATE_KEYS = (
     "tls",
     "cluster_domain",
     "access",
-    "mutations",
-    "restricted_endpoints",
+    *_OBSERVED_KEYS,
     *CONNECTION_KEYS,
 )
 
@@ -72,7 +76,7 @@ class PreflightProvider(Provider):
         change = _change(olds, news, request)
         observed = chain.check(change)
         if observed is None:
-            observed = {key: olds[key] for key in ("mutations", "restricted_endpoints") if key in olds}
+            observed = {key: olds[key] for key in _OBSERVED_KEYS if key in olds}
         else:
             request.run.has_downtime[change.new.owner] = change.new.credentials_until_downtime is not None
         inputs = {key: value for key, value in news.items() if key not in ("provider_id", "job_templates")}
@@ -91,9 +95,12 @@ class PreflightProvider(Provider):
         return dynamic.DiffResult(changes=differs or has_pending_steps, replaces=[])
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
-        """Record whether the instance is lost."""
+        """Record whether the instance is lost, and that a resumed rollout has removed its extra copies."""
         if (outputs := parse_preflight(props)).lost is not None:
             props = {**props, "lost": is_lost(outputs)}
+        with suppress(ValkeyctlError):
+            if props.get("has_extra_copy") and not has_extra_copy(outputs.api, outputs):
+                props = {**props, "has_extra_copy": None}
         return dynamic.ReadResult(id_, props)
 
     def on_create(self, props: Props, request: Request) -> dynamic.CreateResult:
@@ -218,11 +225,13 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     Attributes:
         larger_claims: The size of each existing PVC that is larger than the spec, by name. See `claim_size`.
         mutations: The values that admission replaces in the Pod templates of the workloads. See `admitted`.
+        has_extra_copy: True if an unfinished rollout has left extra copies. See `shard_size`.
         restricted_endpoints: True if the agents need OpenShift's permission to write their EndpointSlices.
     """
 
     larger_claims: pulumi.Output[Mapping[str, str] | None]
     mutations: pulumi.Output[Mapping[str, Any] | None]
+    has_extra_copy: pulumi.Output[bool | None]
     restricted_endpoints: pulumi.Output[bool | None]
 
     def __init__(
@@ -250,7 +259,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "pod_templates": _as_json(args.pod_templates),
             "job_templates": _as_json(args.job_templates),
             "provider_id": provider_id,
-            **dict.fromkeys(("larger_claims", "mutations", "restricted_endpoints")),
+            **dict.fromkeys(("larger_claims", *_OBSERVED_KEYS)),
         }
         super().__init__(PreflightProvider(), name, props, with_secret_outputs(opts))
 
@@ -272,6 +281,10 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         """Return the size with which Pulumi can create or adopt the PVC `name`: `size`, unless the PVC is larger."""
         larger = _detached(self.larger_claims).apply(lambda sizes: (sizes or {}).get(name))
         return pulumi.Output.all(larger, size).apply(lambda sizes: sizes[0] or sizes[1])
+
+    def shard_size(self, size: int) -> pulumi.Output[int]:
+        """Return the number of Pods of a shard with `size` members, so that Pulumi removes no extra copy (ADR 32)."""
+        return _detached(self.has_extra_copy).apply(lambda has_one: max(size, 1 + EXTRA_ORDINAL) if has_one else size)
 
     def admitted(self, workload: str, template: pulumi.Input[T]) -> pulumi.Output[T]:
         """Return a template with the values that admission would store, so that Pulumi reports no drift for them.

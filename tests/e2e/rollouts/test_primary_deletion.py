@@ -29,7 +29,7 @@ def test_primary_is_deleted_right_after_its_replica(sandbox: Sandbox, kube: Kube
             kube.delete("pods", stack.namespace, f"{replaced[1]}-s0-{1 - int(replaced[2])}")
         return not remaining
 
-    deployment.change(restart="now")
+    deployment.change(restart="now", rollout={"extraCopy": "Disabled"})
     # A cluster client that misses the new addresses of both servers never reconnects, so do not bound the gap.
     with deployment.writing(every_ms=100, max_gap_ms=None):
         running = stack.start("up", "--yes", "--skip-preview")

@@ -19,7 +19,7 @@ from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment, Instance
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack, sources, use_checkout
 from tests.e2e.harness.replication import FAILOVER, REPLICA, ReplicationGroup
-from tests.e2e.harness.sandbox import Sandbox, small
+from tests.e2e.harness.sandbox import Sandbox, small, tiny
 from tests.e2e.journeys import backups, steps
 from tests.releases import commits
 from valkeyctl.kube.records.compatibility import RELEASE, is_newer
@@ -32,7 +32,10 @@ SPECS = {
     "sessions": small(backup=backups.SPEC, **NO_BUDGET),
     "cache": replication.small(REPLICA, **NO_BUDGET),
     "orders": replication.small(FAILOVER, replicas=1, **NO_BUDGET),
+    "extra": tiny(**NO_BUDGET),
 }
+#: These roll out without an extra copy, so that each failover is one between an old and a new agent.
+PAIRS = ("sessions", "orders")
 
 
 @dataclass(frozen=True)
@@ -77,6 +80,7 @@ def deployment(module_sandbox: Sandbox, kube: Kube, old: Release) -> Deployment[
         Cluster(kube, stack, clients["sessions"]),
         ReplicationGroup(sandbox, stack, clients["cache"], REPLICA, name="cache"),
         ReplicationGroup(sandbox, stack, clients["orders"], FAILOVER, replicas=1, sentinels=3, name="orders"),
+        Cluster(kube, stack, clients["extra"], "extra"),
     )
     return Deployment(stack, instances)
 
@@ -140,6 +144,8 @@ def test_upgrade_is_killed_after_the_first_pod(deployment: Deployment[Any], old:
         return not rolling
 
     use_checkout(stack.project, new.folder)
+    for name in PAIRS:
+        stack.merge(name, rollout={"extraCopy": "Disabled"})
     with deployment.writing(must_recover=True):
         running = stack.start("up", "--yes", "--skip-preview")
         running.until(all_are_held, timeout_s=ROLLOUT_TIMEOUT_S)
@@ -151,6 +157,7 @@ def test_upgrade_is_killed_after_the_first_pod(deployment: Deployment[Any], old:
 
 def test_mixed_agents_fail_over_twice(deployment: Deployment[Any]) -> None:
     """With one replica, the primary moves between an old and a new agent in both directions."""
+    deployment.stack.merge("extra", replicas=2)  # The size that `healed` expects.
     for _ in range(2):
         with deployment.writing(in_flight=replication.IN_FLIGHT, must_recover=True):
             survivors: dict[str, set[str]] = {}
@@ -167,22 +174,25 @@ def test_mixed_agents_fail_over_twice(deployment: Deployment[Any]) -> None:
             )
             for instance in deployment.instances:
                 instance.healed()
+    deployment.stack.merge("extra", replicas=1)
     deployment.assert_nothing_lost()
 
 
 def test_only_an_incomplete_upgrade_can_be_reverted(
     deployment: Deployment[Any], kube: Kube, old: Release, new: Release
 ) -> None:
-    stack, (_, cache, _) = deployment.stack, deployment.instances
+    stack, (_, cache, _, extra) = deployment.stack, deployment.instances
     old_code = statistics.mode(agents(cache).values())  # Two of its three Pods.
     for name in SPECS:
         kube.delete("poddisruptionbudgets", stack.namespace, f"hold-{name}")
     with deployment.writing(must_recover=True):
         stack.up(*only("sessions", "orders"), timeout_s=ROLLOUT_TIMEOUT_S)
+        deployment.change(rollout=None)
         use_checkout(stack.project, old.folder)
         assert_refused(stack, new, "up", "--yes")
-        stack.up(*only("cache"), timeout_s=ROLLOUT_TIMEOUT_S)
-    assert releases(stack) == {"sessions": new.version, "cache": old.version, "orders": new.version}
+        stack.up(*only("cache", "extra"), timeout_s=ROLLOUT_TIMEOUT_S)
+    assert releases(stack) == {name: new.version if name in PAIRS else old.version for name in SPECS}
+    extra.healed()
     assert set(agents(cache).values()) == {old_code}
     deployment.assert_nothing_lost()
 
@@ -199,7 +209,7 @@ def test_upgrade_completes_and_restores_the_old_backup(
     with deployment.writing(must_recover=True):
         deployment.apply()
     assert set(releases(stack).values()) == {new.version}
-    assert [len(set(agents(instance).values())) for instance in deployment.instances] == [1, 1, 1]
+    assert [len(set(agents(instance).values())) for instance in deployment.instances] == [1] * len(SPECS)
     assert module_sandbox.client(stack, "restored").lost("restored", list(range(KEYS))) == []
     deployment.assert_nothing_lost()
 

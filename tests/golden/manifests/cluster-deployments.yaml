@@ -112,7 +112,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: a9b653cf686b984a
+        valkeyctl/revision: 06b5b8a75ea835e9
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -130,6 +130,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: cache
                   app.kubernetes.io/name: valkey
@@ -138,6 +141,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: cache
                   app.kubernetes.io/name: valkey
@@ -428,6 +434,9 @@ spec:
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: cache
             app.kubernetes.io/name: valkey
@@ -437,6 +446,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: cache
             app.kubernetes.io/name: valkey
@@ -548,7 +560,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: a9b653cf686b984a
+        valkeyctl/revision: 06b5b8a75ea835e9
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -566,6 +578,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: cache
                   app.kubernetes.io/name: valkey
@@ -574,6 +589,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: cache
                   app.kubernetes.io/name: valkey
@@ -864,6 +882,9 @@ spec:
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: cache
             app.kubernetes.io/name: valkey
@@ -873,6 +894,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: cache
             app.kubernetes.io/name: valkey

@@ -235,6 +235,7 @@ rules:
   resourceNames:
   - archive-s0-0
   - archive-s0-1
+  - archive-s0-2
   resources:
   - pods
   verbs:
@@ -402,7 +403,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: c75e522a122269db
+        valkeyctl/revision: f78daf50d24cc9af
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -419,6 +420,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: archive
                   app.kubernetes.io/name: valkey
@@ -427,6 +431,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: archive
                   app.kubernetes.io/name: valkey
@@ -719,6 +726,9 @@ spec:
       terminationGracePeriodSeconds: 120
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: archive
             app.kubernetes.io/name: valkey
@@ -728,6 +738,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: archive
             app.kubernetes.io/name: valkey

@@ -1207,7 +1207,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: 99422c8c171f86bc
+        valkeyctl/revision: e036a1abf937edb7
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1234,6 +1234,9 @@ spec:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
           - labelSelector:
+              matchExpressions:
+              - key: valkeyctl/temporary
+                operator: DoesNotExist
               matchLabels:
                 app.kubernetes.io/instance: catalog
                 app.kubernetes.io/name: valkey
@@ -1575,6 +1578,9 @@ spec:
         value: valkey
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: catalog
             app.kubernetes.io/name: valkey
@@ -1584,6 +1590,9 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: DoNotSchedule
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: catalog
             app.kubernetes.io/name: valkey
@@ -1592,6 +1601,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: catalog
             app.kubernetes.io/name: valkey

@@ -360,6 +360,7 @@ rules:
   resourceNames:
   - carts-s0-0
   - carts-s0-1
+  - carts-s0-2
   resources:
   - pods
   verbs:
@@ -944,7 +945,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: b95bc353361b1bf7
+        valkeyctl/revision: bed245475a98f24a
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -961,6 +962,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: carts
                   app.kubernetes.io/name: valkey
@@ -969,6 +973,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: carts
                   app.kubernetes.io/name: valkey
@@ -1288,6 +1295,9 @@ spec:
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: carts
             app.kubernetes.io/name: valkey
@@ -1295,6 +1305,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: carts
             app.kubernetes.io/name: valkey
@@ -1406,7 +1419,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: f1f2a9568fc1930b
+        valkeyctl/revision: f669aa4289bc3c7b
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1423,6 +1436,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: orders
                   app.kubernetes.io/name: valkey
@@ -1431,6 +1447,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: orders
                   app.kubernetes.io/name: valkey
@@ -1750,6 +1769,9 @@ spec:
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: orders
             app.kubernetes.io/name: valkey
@@ -1757,6 +1779,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: orders
             app.kubernetes.io/name: valkey
@@ -1864,7 +1889,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: fd173a71f22cd5a8
+        valkeyctl/revision: 79f23f8fa2c7c56c
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders
@@ -1880,6 +1905,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: orders
                   app.kubernetes.io/name: valkey-sentinel
@@ -1887,6 +1915,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: orders
                   app.kubernetes.io/name: valkey-sentinel
@@ -2088,6 +2119,9 @@ spec:
       terminationGracePeriodSeconds: 10
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: orders
             app.kubernetes.io/name: valkey-sentinel
@@ -2095,6 +2129,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: orders
             app.kubernetes.io/name: valkey-sentinel

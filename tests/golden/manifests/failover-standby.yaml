@@ -426,6 +426,7 @@ rules:
   resourceNames:
   - carts-s0-0
   - carts-s0-1
+  - carts-s0-2
   resources:
   - pods
   verbs:
@@ -771,7 +772,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 3f3a69090ecb05fd
+        valkeyctl/revision: ba5961091f50722e
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -788,6 +789,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: carts
                   app.kubernetes.io/name: valkey
@@ -796,6 +800,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: carts
                   app.kubernetes.io/name: valkey
@@ -1115,6 +1122,9 @@ spec:
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: carts
             app.kubernetes.io/name: valkey
@@ -1122,6 +1132,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: carts
             app.kubernetes.io/name: valkey
@@ -1229,7 +1242,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 70c12975b0bfa066
+        valkeyctl/revision: 1aaad916988ada19
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: carts
@@ -1245,6 +1258,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: carts
                   app.kubernetes.io/name: valkey-sentinel
@@ -1252,6 +1268,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: carts
                   app.kubernetes.io/name: valkey-sentinel
@@ -1453,6 +1472,9 @@ spec:
       terminationGracePeriodSeconds: 10
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: carts
             app.kubernetes.io/name: valkey-sentinel
@@ -1460,6 +1482,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: carts
             app.kubernetes.io/name: valkey-sentinel

@@ -1587,7 +1587,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 601ddcd57e2d7f68
+        valkeyctl/revision: 63dc509df01910c7
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1604,6 +1604,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: queue
                   app.kubernetes.io/name: valkey
@@ -1612,6 +1615,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: queue
                   app.kubernetes.io/name: valkey
@@ -1956,6 +1962,9 @@ spec:
       terminationGracePeriodSeconds: 120
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: queue
             app.kubernetes.io/name: valkey
@@ -1963,6 +1972,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: queue
             app.kubernetes.io/name: valkey
@@ -2092,7 +2104,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: a125501daf0840eb
+        valkeyctl/revision: 95b78c19d082416f
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2108,6 +2120,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: queue
                   app.kubernetes.io/name: valkey-sentinel
@@ -2115,6 +2130,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: queue
                   app.kubernetes.io/name: valkey-sentinel
@@ -2339,6 +2357,9 @@ spec:
       terminationGracePeriodSeconds: 10
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: queue
             app.kubernetes.io/name: valkey-sentinel
@@ -2346,6 +2367,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: queue
             app.kubernetes.io/name: valkey-sentinel

@@ -469,6 +469,7 @@ rules:
   resourceNames:
   - carts-s0-0
   - carts-s0-1
+  - carts-s0-2
   resources:
   - pods
   verbs:
@@ -766,7 +767,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: ca3cdd959067c6f8
+        valkeyctl/revision: 66cd2e299ac412d2
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -783,6 +784,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: carts
                   app.kubernetes.io/name: valkey
@@ -791,6 +795,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: carts
                   app.kubernetes.io/name: valkey
@@ -1103,6 +1110,9 @@ spec:
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: carts
             app.kubernetes.io/name: valkey
@@ -1110,6 +1120,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: carts
             app.kubernetes.io/name: valkey

@@ -987,7 +987,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 15d39fc2000da8ed
+        valkeyctl/revision: 235de6c42e7a1292
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1004,6 +1004,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: cache
                   app.kubernetes.io/name: valkey
@@ -1012,6 +1015,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: cache
                   app.kubernetes.io/name: valkey
@@ -1324,6 +1330,9 @@ spec:
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: cache
             app.kubernetes.io/name: valkey
@@ -1331,6 +1340,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: cache
             app.kubernetes.io/name: valkey

@@ -522,6 +522,7 @@ rules:
   resourceNames:
   - scratch-s0-0
   - scratch-s0-1
+  - scratch-s0-2
   resources:
   - pods
   verbs:
@@ -637,6 +638,7 @@ rules:
   resourceNames:
   - scratch-s0-0
   - scratch-s0-1
+  - scratch-s0-2
   resources:
   - pods
   verbs:
@@ -853,7 +855,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: b33f77e9183b6dd5
+        valkeyctl/revision: 4ee95d5f9972581c
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -870,6 +872,9 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: scratch
                   app.kubernetes.io/name: valkey
@@ -878,6 +883,9 @@ spec:
             weight: 100
           - podAffinityTerm:
               labelSelector:
+                matchExpressions:
+                - key: valkeyctl/temporary
+                  operator: DoesNotExist
                 matchLabels:
                   app.kubernetes.io/instance: scratch
                   app.kubernetes.io/name: valkey
@@ -1192,6 +1200,9 @@ spec:
       terminationGracePeriodSeconds: 120
       topologySpreadConstraints:
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: scratch
             app.kubernetes.io/name: valkey
@@ -1199,6 +1210,9 @@ spec:
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
+          matchExpressions:
+          - key: valkeyctl/temporary
+            operator: DoesNotExist
           matchLabels:
             app.kubernetes.io/instance: scratch
             app.kubernetes.io/name: valkey

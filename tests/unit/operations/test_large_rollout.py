@@ -76,7 +76,9 @@ class LargeCluster(Rollout[Spec, View, Action]):
             discovery=None,
             api=Mock(find=self._find_pod),
             ref=InstanceRef("valkey", "t", "owner"),
-            desired=SimpleNamespace(volumes=None, temporary_members=(), announces_pod_names=False),
+            desired=SimpleNamespace(
+                volumes=None, temporary_members=(), extra_members=(), has_extra_copy=False, announces_pod_names=False
+            ),
             spec=SPEC,
             members=SPEC.members,
         )

@@ -12,7 +12,7 @@ from valkeyctl.cli.main import app
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.compatibility import RELEASE, IncompatibleReleaseError, is_newer
 from valkeyctl.kube.records.desired_state import KEY, upsert_config_map
-from valkeyctl.operations import release, update
+from valkeyctl.operations import release, stages
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.version import VERSION
@@ -63,7 +63,7 @@ def test_release_is_recorded_only_after_pods_have_run_it(
     record(fake, recorded)
     api = connect(fake.kubeconfig, None)
     desired = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, paused=paused)
-    update._publish(desired, api, formed=True)
+    stages.publish(desired, api, formed=True)
     assert release.read_release(api, desired.ref) == recorded
-    update._publish(desired, api, formed=True, rolled_out=True)
+    stages.publish(desired, api, formed=True, rolled_out=True)
     assert release.read_release(api, desired.ref) == after

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
-from valkeyctl.kube.labels import CLUSTER, HOST_LABEL, ORDINAL_LABEL, ROLE_LABEL, ZONE_LABEL
+from valkeyctl.kube.labels import CLUSTER, HOST_LABEL, ORDINAL_LABEL, ROLE_LABEL, TEMPORARY_LABEL, ZONE_LABEL
 
 from ...args.scheduling import TOPOLOGY_KEYS, WHEN_UNSATISFIABLE, Mode, Scheduling
 from ..metadata import Identity
@@ -138,7 +138,9 @@ def _constraint(topology_key: str, mode: Mode, labels: Labels) -> Object:
 
 
 def _term(topology_key: str, labels: Labels) -> Object:
-    return {"topologyKey": topology_key, "labelSelector": {"matchLabels": dict(labels)}}
+    is_permanent = {"key": TEMPORARY_LABEL, "operator": "DoesNotExist"}
+    selector = {"matchLabels": dict(labels), "matchExpressions": [is_permanent]}
+    return {"topologyKey": topology_key, "labelSelector": selector}
 
 
 # Passed-through values can have any type here, because the API server validates them later.

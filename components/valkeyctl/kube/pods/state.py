@@ -110,6 +110,7 @@ class PodState:
         phase: The Pod's phase, or "Absent" if the member has no Pod.
         zone: The zone of its node, if the Pod has the zone label.
         started: All containers are running, and the server's start is not held after repeated failures.
+        awaits_startup_probe: A container has not passed its startup probe yet.
         outdated: The Pod was created from an older template than its workload's current one, or has `changed_images`.
         changed_images: The images that were changed after the Pod was created from the current template.
         reason: A CamelCase reason for the Pod's problem, or "" if there is none.
@@ -146,6 +147,7 @@ class PodState:
     zone: str = ""
     scheduled: bool = False
     started: bool = False
+    awaits_startup_probe: bool = False
     ready: bool = False
     outdated: bool = False
     changed_images: tuple[ChangedImage, ...] = ()
@@ -241,6 +243,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         zone=str((metadata.get("labels") or {}).get(ZONE_LABEL) or ""),
         scheduled=bool(node),
         started=bool(containers) and all("running" in (c.get("state") or {}) for c in containers) and not held,
+        awaits_startup_probe=any(container.get("started") is False for container in containers),
         ready=is_ready(pod),
         outdated=outdated or bool(changed),
         changed_images=changed,

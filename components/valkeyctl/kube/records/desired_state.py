@@ -53,6 +53,8 @@ SecretReference = Mapping[str, str | None]
 COMPUTED: Mapping[str, bool] = {"computed": True}
 #: The fewest primaries of which a majority remains after the loss of one.
 _MIN_VOTERS = 3
+#: The ordinal of a shard's extra copy during a rollout.
+EXTRA_ORDINAL = 2
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -246,7 +248,8 @@ class DesiredState:
         paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
         warnings: The settings that are honored although they are unsafe, as a map from condition reason to message.
         formed: The instance has been Ready before.
-        has_temporary_replica: `replicas` is 1 only for the duration of a rollout. The spec has none.
+        has_temporary_replica: The members with ordinal 1 exist only for the duration of a rollout.
+        has_extra_copy: The same for `EXTRA_ORDINAL`. Agents of release 0.3 drop this field from the status.
         release: The last release whose rollout completed, or "" if unknown. A feature that needs the agents of release
             X must stay off while `is_newer(X, release)`.
         external: The addresses of the Services for outside clients, by the Service's name without the instance prefix,
@@ -269,6 +272,7 @@ class DesiredState:
     warnings: Mapping[str, str] = field(default_factory=dict[str, str])
     formed: bool = field(default=False, metadata=COMPUTED)
     has_temporary_replica: bool = field(default=False, metadata=COMPUTED)
+    has_extra_copy: bool = field(default=False, metadata=COMPUTED)
     release: str = field(default="", metadata=COMPUTED)
     external: Mapping[str, ExternalAddress] | None = field(default=None, metadata=COMPUTED)
     cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
@@ -332,7 +336,14 @@ class DesiredState:
     @property
     def temporary_members(self) -> tuple[Member, ...]:
         """The temporary replicas among `members`."""
-        return tuple(member for member in self.members if self.has_temporary_replica and member.ordinal)
+        if self.has_temporary_replica:
+            return tuple(member for member in self.members if member.ordinal)
+        return self.extra_members
+
+    @property
+    def extra_members(self) -> tuple[Member, ...]:
+        """The extra copies among `temporary_members`. Only a failover promotes them."""
+        return tuple(member for member in self.members if self.has_extra_copy and member.ordinal == EXTRA_ORDINAL)
 
     @property
     def external_members(self) -> Mapping[Member, ExternalAddress]:

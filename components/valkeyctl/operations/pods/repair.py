@@ -21,7 +21,7 @@ from valkeyctl.kube.labels import (
     EVICTABLE_VOLUMES_ANNOTATION,
     NO_DISRUPTION_ANNOTATION,
     ONLY_COPY_ANNOTATION,
-    WorkloadKind,
+    TEMPORARY_LABEL,
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
@@ -35,6 +35,7 @@ from valkeyctl.kube.pods.workloads import (
     shard_of,
     template_of,
 )
+from valkeyctl.kube.records.desired_state import DesiredState
 
 
 def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[CompletedStep]:
@@ -52,6 +53,25 @@ def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[Complete
                 message = f"restored selector labels of Pod {pod.pod}: {' '.join(pod.missing_labels)}"
                 steps.append(CompletedStep(message, frozenset({pod.member.shard})))
     return steps
+
+
+def is_temporary(pod: Object) -> bool:
+    """Return whether a Pod has the label of a temporary replica."""
+    return TEMPORARY_LABEL in (pod["metadata"].get("labels") or {})
+
+
+def label_temporary_pods(discovery: MemberDiscovery, desired: DesiredState) -> None:
+    """Label the existing Pods of the temporary replicas, and unlabel those that have become permanent. Idempotent.
+
+    With two Kubernetes nodes or zones, a rollout could otherwise end with both permanent members in the same one.
+    """
+    temporary = set(desired.temporary_members)
+    for pod in discovery.pods():
+        member = discovery.member_of(pod)
+        if is_temporary(pod) != (member in temporary) and member in desired.members:
+            patch = {"metadata": {"labels": {TEMPORARY_LABEL: "true" if member in temporary else None}}}
+            with suppress(ApiNotFoundError):
+                discovery.api.merge(path_of("v1", "pods", discovery.namespace, name_of(pod)), patch)
 
 
 def update_autoscaler_annotations(discovery: MemberDiscovery, *, only_copies: bool) -> bool:
@@ -86,9 +106,9 @@ def restore_replica_counts(
     """Scale the workloads of the desired shards to run `members`, and return one step for each. Idempotent.
 
     Pulumi updates the workloads before this runs, but only if they differ from its state. After an interrupted pause or
-    a `kubectl scale`, that state is stale until the next refresh. Two kinds are scaled down: a StatefulSet without
-    replicas, whose size Pulumi does not set, and the Deployments of removed replicas. Pulumi deletes those after the
-    update, which in turn waits until their servers have stopped. `temporary` only changes the message.
+    a `kubectl scale`, that state is stale until the next refresh. Pulumi does not remove temporary replicas, and
+    deletes the Deployments of removed replicas only after the update, which waits until their servers have stopped. So
+    this also scales down; the primaries must have left those Pods. `temporary` only changes the message.
     """
     steps: list[CompletedStep] = []
     for workload in discovery.workloads():
@@ -97,10 +117,11 @@ def restore_replica_counts(
         current = replicas_of(workload)
         in_shard = [member for member in members if member.shard == shard_of(name, discovery.instance)]
         desired = sum(discovery.workload_of(member, kind) == name for member in in_shard)
-        may_scale_down = bool(in_shard) and (kind is WorkloadKind.DEPLOYMENT or desired == 1)
-        if current < desired or (current > desired and may_scale_down):
+        if in_shard and current != desired:
             change = f"from {current} back to {pluralize(desired, 'Pod')}" if desired else "to 0: its member is removed"
-            steps.append(_scale(discovery, workload, desired, "to add a temporary replica" if temporary else change))
+            if temporary and current < desired:
+                change = "to add a temporary replica"
+            steps.append(_scale(discovery, workload, desired, change))
     return steps
 
 

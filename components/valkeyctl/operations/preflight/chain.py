@@ -25,6 +25,7 @@ from valkeyctl.operations.preflight import (
     tls,
     volumes,
 )
+from valkeyctl.operations.rollout.interim import has_extra_copy
 
 
 class Phase(Flag):
@@ -101,6 +102,7 @@ def check(change: Change) -> dict[str, Any] | None:
     run(CHECK, change)
     observed = {
         "credentials_until_downtime": change.new.credentials_until_downtime,
+        "has_extra_copy": change.new.has_servers and has_extra_copy(change.new.api, change.new),
         "larger_claims": storage.larger_claims(change),
         "mutations": pod_templates.find_mutations(change),
         "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),

@@ -21,7 +21,6 @@ from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, 
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.props import Props, is_unknown
-from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.session import api_server_of
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 
@@ -181,7 +180,7 @@ def _refuse_resize_around_pause(before: PreflightInputs, new: PreflightInputs, l
     Slots cannot migrate and replicas cannot synchronize then. A version change would start all servers on the new
     version at once, with no way back. All other changes take effect when the Pods resume.
     """
-    if has_temporary_replica(live):
+    if live is not None and live.desired is not None and live.desired.temporary_members:
         raise ChangeRefusedError(
             "cannot pause the instance while a rollout has temporary replicas",
             remedy="Finish or revert that rollout first, and pause the instance in a later `pulumi up`.",

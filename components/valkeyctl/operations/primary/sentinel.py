@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.loop import run as run_loop
@@ -31,6 +32,8 @@ from valkeyctl.operations.primary.switchover import (
     SwitchoverStrategy,
 )
 
+_DISCOVERY_TIMEOUT_S = 45.0
+"""Seconds to wait for the Sentinels to connect to a new replica. They read the primary's `INFO` every 10 s."""
 _ANNOUNCE_TIMEOUT_S = 15.0
 """Seconds to wait for the Sentinels to monitor a primary that was promoted without them."""
 
@@ -47,6 +50,7 @@ class SentinelStrategy(SwitchoverStrategy):
     _reported: ReportedPrimary = field(default_factory=lambda: ReportedPrimary(authoritative=False))
     _read_at: float = field(default=float("-inf"))
     _bypassed: bool = False
+    _discovery: Deadline | None = None
     _planned_since: dict[StopMonitoring, float] = field(default_factory=dict[StopMonitoring, float])
 
     def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:
@@ -68,6 +72,19 @@ class SentinelStrategy(SwitchoverStrategy):
             for step in self._stop_stalled_sentinels()
         ]
         return replace(planned, waits=(*stop_waits, *planned.waits))
+
+    def pending_discovery(self, replica: Member) -> str:
+        """Return a wait while a working Sentinel is not connected to `replica`, for at most `_DISCOVERY_TIMEOUT_S`."""
+        self._discovery = self._discovery or Deadline.after(_DISCOVERY_TIMEOUT_S)
+        if self._discovery.has_passed:
+            return ""
+        state = SentinelState(self.work.spec, replace(self.work).observe())
+        if all(server.member != replica for server in state.replicas):
+            return ""
+        entries = [state.replica_of(view, replica) for view in state.sentinels.values() if view.knows_servers]
+        if all(entry is not None and entry.linked and not entry.down for entry in entries):
+            return ""
+        return f"waiting for the Sentinels to discover {replica}"
 
     def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Switch over through a Sentinel.

@@ -115,6 +115,10 @@ class SwitchoverStrategy:
         """Adapt the plan to the failover mode, e.g. replace `Promote` with assigning the Lease. Raises KubeError."""
         return planned
 
+    def pending_discovery(self, replica: Member) -> str:  # noqa: ARG002 - only Sentinels discover replicas
+        """Return what to wait for before a failover considers a new `replica`, or "". Raises KubeError."""
+        return ""
+
     def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Switch the primary over from `current` to `to`, and return when `current` is no longer primary.
 

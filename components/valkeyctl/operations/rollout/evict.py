@@ -22,7 +22,9 @@ from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_st
 from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
 from valkeyctl.operations.pods.dns import DnsExpiry
+from valkeyctl.operations.pods.repair import label_temporary_pods
 from valkeyctl.operations.pods.watch import PodStartDeadline, has_failing_sidecar
+from valkeyctl.operations.rollout.extra_copy import RoomWatch
 from valkeyctl.operations.rollout.model import Replace
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import Session
@@ -155,6 +157,7 @@ class PodReplacer:
         self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance, self.operation)
         self._dns = DnsExpiry(self.reporter.deadline)
         desired = self.session.desired
+        self._room = RoomWatch(desired)
         self._volumes = VolumeReplacer(self.discovery, desired.volumes, self.operation, desired.temporary_members)
 
     @property
@@ -171,7 +174,7 @@ class PodReplacer:
         """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.
 
         This also resumes the Deployments that have no Pod, and pauses those that have replaced theirs. For
-        StatefulSets, it runs `VolumeReplacer.repair`.
+        StatefulSets, it runs `VolumeReplacer.repair`. Raises NoRoomError if the extra copies must go.
         """
         if time.monotonic() - self._refreshed_at < if_older_than_s:
             return
@@ -180,6 +183,7 @@ class PodReplacer:
             for pod in self._volumes.read_pods(self.session.members)
         ]
         self._volumes.repair(self.pods)
+        self._room.check(self.pods)
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
         if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in self.pods):
@@ -255,6 +259,8 @@ class PodReplacer:
         Stops at the first Pod that cannot be removed, because the step may no longer be safe by a retry. Raises
         BlockedError if a PodDisruptionBudget has refused for too long, or KubeError.
         """
+        if self.session.desired.temporary_members:  # Their Pods may have been recreated without the label.
+            label_temporary_pods(self.discovery, self.session.desired)
         pods = {pod.member: pod for pod in self.pods}
         removed: list[Member] = []
         for member in step.members:

@@ -48,7 +48,7 @@ from valkeyctl.operations.rollout.model import (
     rollout_pods,
     serving_primary,
 )
-from valkeyctl.operations.rollout.plan import plan_meanwhile, plan_rollout
+from valkeyctl.operations.rollout.plan import await_extra_copies, plan_meanwhile, plan_rollout
 from valkeyctl.operations.session import ClusterSession
 
 SpecT = TypeVar("SpecT")
@@ -65,6 +65,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
     def __init__(self, replacer: PodReplacer, options: RolloutOptions) -> None:
         self._replacer = replacer
         self._options = options
+        self._extra = replacer.session.desired.extra_members
         self._sidecars = SidecarWatch()
         self._canary = Canary(replacer.discovery, replacer.reporter.deadline)
 
@@ -106,6 +107,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         step = plan_rollout(instance, pods, self._options)
         if isinstance(step, SwitchPrimaries) and replacer.pending_dns(_members(step.primaries)):
             step = plan_meanwhile(instance, pods, self._options) or step
+        step = await_extra_copies(instance, pods, step, self._extra) or step
         disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
         if disrupts and (reason := self._sidecars.pending(replacer.pods)):
             replacer.operation.progress(reason)
@@ -113,10 +115,17 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         if disrupts and (reason := self._canary.pending(step, replacer.pods)):
             replacer.operation.progress(reason)
             return Await(reason, CANARY_POLL_S)
+        if disrupts and (reason := self._pending_failover()):
+            replacer.operation.progress(reason)
+            return Await(reason, CANARY_POLL_S)
         if isinstance(step, SwitchPrimaries) and (reason := replacer.pending_dns(_members(step.primaries))):
             replacer.operation.progress(reason)
             return Await(reason, CANARY_POLL_S)
         return step
+
+    def _pending_failover(self) -> str:
+        """Return what to wait for before a failover could promote the extra copies, once they are in sync, or ""."""
+        return ""
 
     def _execute(self, step: RolloutStep, view: ViewT) -> None:
         match step:
@@ -183,6 +192,9 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
         self._replacer.wait_for_controller()
         return self._replace_outdated_pods()
 
+    def _pending_failover(self) -> str:
+        return self._loop.mode.pending_discovery(self._extra[0]) if self._extra else ""
+
     def _current_spec(self) -> ReplicationSpec:
         return self._loop.mode.with_primary(self._loop.group.spec)
 
@@ -193,7 +205,7 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
         return plan_group(spec, view)
 
     def _observed(self, spec: ReplicationSpec, view: ReplicationView) -> ObservedInstance:
-        return ObservedGroup(replace(spec, primary=self.desired_primary), view)
+        return ObservedGroup(replace(spec, primary=self.desired_primary), view, self._extra)
 
     def _switch_over(self, primaries: Mapping[int, int], view: ReplicationView) -> None:
         if (primary := serving_primary(self._current_spec(), view)) is not None:
@@ -264,7 +276,7 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         return plan(defer_migration_until_upgraded(spec, view, outdated=bool(self._replacer.outdated)), view)
 
     def _observed(self, spec: Spec, view: View) -> ObservedInstance:
-        return ObservedCluster(replace(spec, primaries=self._session.spec.primaries), view)
+        return ObservedCluster(replace(spec, primaries=self._session.spec.primaries), view, self._extra)
 
     def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002 - observes again
         timeout_s = SWITCHOVER_TIMEOUT_S + (len(primaries) - 1) * EXTRA_SWITCHOVER_S

@@ -185,9 +185,10 @@ def copy_flaw(instance: ObservedInstance, pods: Pods, member: Member) -> Flaw | 
 
 
 class ObservedCluster:
-    """The `ObservedInstance` of a cluster."""
+    """The `ObservedInstance` of a cluster. The `extra` copies are no targets of a switchover."""
 
-    def __init__(self, spec: Spec, view: View) -> None:
+    def __init__(self, spec: Spec, view: View, extra: Collection[Member] = ()) -> None:
+        self._extra = extra
         self._state = ClusterState(
             replace(defer_migration_until_upgraded(spec, view, outdated=True), primaries={}), view
         )
@@ -217,6 +218,7 @@ class ObservedCluster:
         eligible = [
             node
             for node in self._shards[shard].nodes
+            if node.member not in self._extra
             if node is not primary and can_switch_over(self._state, self._shards, primary, node)
         ]
         best = switchover_target(
@@ -237,9 +239,13 @@ class ObservedCluster:
 
 
 class ObservedGroup:
-    """The `ObservedInstance` of a replication group. `spec.primary` only selects the preferred switchover target."""
+    """The `ObservedInstance` of a replication group. `spec.primary` only selects the preferred switchover target.
 
-    def __init__(self, spec: ReplicationSpec, view: ReplicationView) -> None:
+    The `extra` copies are no targets.
+    """
+
+    def __init__(self, spec: ReplicationSpec, view: ReplicationView, extra: Collection[Member] = ()) -> None:
+        self._targets = [member for member in view.nodes if member not in extra]
         self._state = ReplicationState(replace(spec, primary=None), view)
         self._primary = None if spec.has_source else decide_primary(self._state).primary
         primary = self._primary.member if self._primary else None
@@ -257,11 +263,10 @@ class ObservedGroup:
 
     def switchover_candidate(self, shard: int) -> Member | None:
         """Return the best replica that is in sync and can write to its disk."""
-        return (
-            group_switchover_candidate(self._state, self._primary, self.shards[shard].desired_primary)
-            if self._primary
-            else None
-        )
+        if self._primary is None:
+            return None
+        desired = self.shards[shard].desired_primary
+        return group_switchover_candidate(self._state, self._primary, desired, among=self._targets)
 
     def replica_copy(self, member: Member) -> Copy:
         """Return the copy that a server has of the primary's data."""

@@ -83,6 +83,18 @@ def plan_meanwhile(instance: ObservedInstance, pods: Pods, options: RolloutOptio
     return Replace(_next_replicas(_next_batch(instance, pods, later, options.parallel_shards))) if later else None
 
 
+def await_extra_copies(
+    instance: ObservedInstance, pods: Pods, step: RolloutStep, extra: Collection[Member]
+) -> Await | None:
+    """Return a wait if `step` would stop a good copy while the `extra` copy of its shard is not one."""
+    stopping = step.members if extra and isinstance(step, Replace) else ()
+    shards = {member.shard for member in stopping if copy_flaw(instance, pods, member) is None}
+    for member in extra:
+        if member.shard in shards and (flaw := copy_flaw(instance, pods, member)):
+            return Await(f"the extra copy {member} {flaw}")
+    return None
+
+
 def _has_updated_pod(pods: Pods) -> bool:
     return any(pod.exists and not pod.needs_replacement for pod in pods.values())
 

@@ -36,7 +36,7 @@ from valkeyctl.operations.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.primary.switchover import GroupLoop, SwitchoverStrategy
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
 from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
-from valkeyctl.operations.rollout.interim import has_temporary_replica
+from valkeyctl.operations.rollout.interim import has_extra_copy, has_temporary_replica
 from valkeyctl.operations.rollout.model import (
     ObservedCluster,
     ObservedGroup,
@@ -67,6 +67,8 @@ def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0
         return ()
     # Agents can write the status, so the published state must agree.
     if has_temporary_replica(status) and (state := read_published_state(api, ref)) and state.has_temporary_replica:
+        return ()
+    if has_extra_copy(api, ref):
         return ()
     sizes = shard_sizes(ref, MemberDiscovery(api, ref.namespace, ref.instance))
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]
@@ -120,17 +122,21 @@ def prepare_scale_in(change: Change) -> None:
         _deregister_departing_sentinels(new.sentinels, new, engine)
 
 
-def move_primaries(ref: InstanceRef, replicas: int, operation: Operation, *, is_cluster: bool) -> None:
-    """Switch each primary on a departing member over to one that remains. The caller must hold the Lease."""
+def move_primaries(ref: InstanceRef, replicas: int, operation: Operation, *, is_cluster: bool) -> Member | None:
+    """Switch each primary on a departing member over to one that remains. The caller must hold the Lease.
+
+    Returns the new primary of a replication group, or None if that has not moved.
+    """
     try:
         if is_cluster and (cluster := find_instance(ref, retry_s=_API_RETRY_S)):
             _require_remaining_copies(ref, cluster, 1 + replicas)
             _move_cluster_primaries(cluster, 1 + replicas, operation)
         elif not is_cluster and (group := find_group(ref, retry_s=_API_RETRY_S)):
             _require_remaining_copies(ref, group, 1 + replicas)
-            _move_group_primary(group, 1 + replicas, operation)
+            return _move_group_primary(group, 1 + replicas, operation)
     except DeadlineExceededError as error:
         raise _scale_in_blocked(ref, replicas, error.pending) from error
+    return None
 
 
 def _require_remaining_copies(ref: InstanceRef, live: LiveInstance | LiveGroup, keep: int) -> None:
@@ -185,8 +191,8 @@ def _move_cluster_primaries(cluster: LiveInstance, keep: int, operation: Operati
     )
 
 
-def _move_group_primary(group: LiveGroup, keep: int, operation: Operation) -> None:
-    """Switch the primary of a replication group over to one of its first `keep` members."""
+def _move_group_primary(group: LiveGroup, keep: int, operation: Operation) -> Member | None:
+    """Switch the primary of a replication group over to one of its first `keep` members, and return that."""
     with ExitStack() as stack:
         mode = current_strategy(group, stack)
         view = _group_loop(group, mode, operation).reconcile(
@@ -194,7 +200,7 @@ def _move_group_primary(group: LiveGroup, keep: int, operation: Operation) -> No
         )
         state = ReplicationState(mode.with_primary(group.spec), view)
         if (primary := _departing_primary(state, keep)) is None:
-            return
+            return None
         # A member whose agent runs another failover mode would not accept the role.
         agent_modes = read_failover_modes(group.discovery)
         remaining = group.spec.members[:keep]
@@ -204,6 +210,7 @@ def _move_group_primary(group: LiveGroup, keep: int, operation: Operation) -> No
             cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
             raise _scale_in_blocked(group.ref, keep - 1, cause)
         _group_loop(group, mode, operation).switch_over(target, primary.member)
+        return target
 
 
 def _departing_primary(state: ReplicationState, keep: int) -> ServerView | None:

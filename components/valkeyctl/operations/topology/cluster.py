@@ -52,7 +52,15 @@ from valkeyctl.operations.pods.watch import check_overloaded
 from valkeyctl.operations.props import Props, endpoint_outputs
 from valkeyctl.operations.rollout.canary import migration_waits_for_code
 from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout, with_placed_primaries
-from valkeyctl.operations.rollout.model import ObservedCluster, RolloutOptions, default_parallel_shards, rollout_pods
+from valkeyctl.operations.rollout.extra_copy import preview_extra_copy
+from valkeyctl.operations.rollout.interim import with_extra_copy
+from valkeyctl.operations.rollout.model import (
+    ObservedCluster,
+    Pods,
+    RolloutOptions,
+    default_parallel_shards,
+    rollout_pods,
+)
 from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
@@ -76,7 +84,9 @@ class ClusterTopology(Topology):
     def rollout_options(self) -> RolloutOptions:
         """The options of a rollout to the desired state."""
         desired = self.desired
-        parallel_shards = desired.parallel_shards or default_parallel_shards(desired.shards)
+        # With an extra copy, no shard loses redundancy.
+        default = desired.shards if desired.has_extra_copy else default_parallel_shards(desired.shards)
+        parallel_shards = desired.parallel_shards or default
         return RolloutOptions(parallel_shards, minor_version_tuple(desired.version))
 
     def connect(self, api: Api, *, formed: bool) -> ClusterSession:
@@ -135,12 +145,7 @@ class ClusterTopology(Topology):
         return Observation(
             up_to_date=isinstance(planned, Done) and not outdated and not repairs,
             todo=(*_plan_lines(planned, migration), *map(PlanLine, repairs)),
-            rollout=preview_rollout(
-                ObservedCluster(spec, view),
-                pods,
-                self.rollout_options.parallel_shards,
-                adds_replica=self.desired.may_add_replica and query.formed,
-            ),
+            rollout=self._preview_rollout(session.api, spec, view, pods, formed=query.formed),
             data_loss=data_loss,
             promotion=describe_forced_steps(spec, view, shown, is_loss_shown=data_loss is not None),
             migration=replace(
@@ -151,6 +156,16 @@ class ClusterTopology(Topology):
             ),
             outputs=self.outputs(health, pod_states),
             tolerance=tolerance.conditions(health.phase, health.primaries, pod_states),
+        )
+
+    def _preview_rollout(self, api: Api, spec: Spec, view: View, pods: Pods, *, formed: bool) -> tuple[str, ...]:
+        extra = preview_extra_copy(self.desired, api, pods.values(), formed=formed)
+        during = replace(self, desired=with_extra_copy(self.desired)) if extra.is_added else self
+        return extra.lines + preview_rollout(
+            ObservedCluster(spec, view, self.desired.extra_members),
+            pods,
+            during.rollout_options.parallel_shards,
+            adds_replica=self.desired.may_add_replica and formed,
         )
 
     def start_update(self, context: UpdateContext) -> ClusterUpdater:

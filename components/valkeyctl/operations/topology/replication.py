@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -54,6 +54,7 @@ from valkeyctl.operations.primary.switchover import (
 from valkeyctl.operations.props import AssignmentInputs, Props, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.rollout.execute import GroupRollout
+from valkeyctl.operations.rollout.extra_copy import preview_extra_copy
 from valkeyctl.operations.rollout.model import (
     ObservedGroup,
     RolloutOptions,
@@ -107,7 +108,9 @@ class ReplicationTopology(Topology):
         pods = rollout_pods(pod_states, revision=query.revision)
         final_spec = replace(observed.spec, primary=self._final_primary(observed, status))
         adds_replica = self.desired.may_add_replica and query.formed
-        rollout = preview_rollout(ObservedGroup(final_spec, observed.view), pods, adds_replica=adds_replica)
+        extra = preview_extra_copy(self.desired, session.api, pods.values(), formed=query.formed)
+        group = ObservedGroup(final_spec, observed.view, self.desired.extra_members)
+        rollout = extra.lines + preview_rollout(group, pods, adds_replica=adds_replica)
         todo = (
             *lines_of(observed.plan),
             *lines_of(observed.sentinel_plan),
@@ -144,7 +147,7 @@ class ReplicationTopology(Topology):
             return self.desired.primary
         if request.to is not None:
             return request.to
-        candidate = best_replica(observed.spec, observed.view)
+        candidate = best_replica(observed.spec, observed.view, self.desired.extra_members)
         return None if candidate is None else candidate.ordinal
 
     def start_update(self, context: UpdateContext) -> ReplicationUpdater:
@@ -252,11 +255,12 @@ def _promotes(planned: Plan[Action]) -> bool:
     return isinstance(planned, Steps) and any(isinstance(step, Promote) for step in planned.actions)
 
 
-def best_replica(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
-    """Return the best target for a switchover, or None. Pure."""
+def best_replica(spec: ReplicationSpec, view: ReplicationView, extra: Collection[Member] = ()) -> Member | None:
+    """Return the best target for a switchover other than the `extra` copies, or None. Pure."""
     state = ReplicationState(spec, view)
     primary = decide_primary(state).primary
-    return None if primary is None else group_switchover_candidate(state, primary)
+    targets = state.nodes.keys() - extra
+    return None if primary is None else group_switchover_candidate(state, primary, among=targets)
 
 
 def target_disk_problem(view: ReplicationView, primary: Member, target: Member) -> str:
@@ -531,7 +535,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             and pod_name(self._ref.instance, primary) != previous.primaries.get("s0")
         ):
             return None
-        candidate = best_replica(self._mode.with_primary(self.session.spec), view)
+        candidate = best_replica(self._mode.with_primary(self.session.spec), view, self._desired.extra_members)
         if candidate is None:
             raise BlockedError(
                 f"cannot switch over from {primary}",

@@ -80,7 +80,8 @@ def spread(**modes: str) -> dict[str, Any]:
 
 
 def term(key: str, labels: dict[str, str]) -> dict[str, Any]:
-    return {"topologyKey": key, "labelSelector": {"matchLabels": labels}}
+    is_permanent = {"key": "valkeyctl/temporary", "operator": "DoesNotExist"}
+    return {"topologyKey": key, "labelSelector": {"matchLabels": labels, "matchExpressions": [is_permanent]}}
 
 
 def soft(key: str, labels: dict[str, str]) -> dict[str, Any]:

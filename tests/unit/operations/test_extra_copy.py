@@ -1,0 +1,109 @@
+"""When a rollout gets an extra copy, what prevents it, and how it survives the next `pulumi up`."""
+
+from dataclasses import replace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from tests.desired_states import group_state
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations.rollout_world import pod_of, simulate_rollout, spec_of
+from tests.unit.providers.instance import NAMESPACE, OWNER, props
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.labels import WorkloadKind
+from valkeyctl.kube.pods.state import VolumeChange
+from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
+from valkeyctl.operations.props import AssignmentInputs, ExternalAccess, ExtraCopyMode
+from valkeyctl.operations.rollout import extra_copy
+from valkeyctl.operations.rollout.extra_copy import NoRoomError, RoomWatch, needs_extra_copy, preview_extra_copy
+from valkeyctl.operations.rollout.interim import with_extra_copy
+from valkeyctl.operations.rollout.model import ObservedCluster, Replace
+from valkeyctl.operations.rollout.plan import await_extra_copies
+from valkeyctl.providers.preflight import PreflightProvider
+
+DESIRED = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, extra_copy=ExtraCopyMode.PREFERRED)
+OUTDATED = pod_of(Member(0, 1), outdated=True)
+EXTRA = Member(0, 2)
+Fields = dict[str, Any]
+
+
+@pytest.mark.parametrize(
+    ("spec", "pod", "expected"),
+    [
+        ({}, {}, True),
+        ({"replicas": 0, "may_add_replica": True}, {}, True),
+        ({"persistent": True}, {"volume_change": VolumeChange.ADD}, True),
+        ({"persistent": True}, {}, False),
+        ({"replicas": 0}, {}, False),
+        ({"replicas": 2}, {}, False),
+        ({"extra_copy": ExtraCopyMode.DISABLED}, {}, False),
+        ({"replication": ReplicationSection(source=SourceConfig(host="east"))}, {}, False),
+        ({}, {"outdated": False}, False),
+        ({}, {"server_running": False}, False),
+    ],
+)
+def test_copy_is_added_only_where_one_crash_would_lose_the_shard(spec: Fields, pod: Fields, *, expected: bool) -> None:
+    assert needs_extra_copy(replace(DESIRED, **spec), [replace(OUTDATED, **pod)]) is expected
+
+
+@pytest.mark.parametrize(
+    ("spec", "pod", "cause"),
+    [
+        ({}, {"workload_kind": WorkloadKind.DEPLOYMENT}, "Deployment"),
+        ({"access": ExternalAccess(type="NodePort", services=("s0-0", "s0-1"))}, {}, "outside clients"),
+        ({}, {"has_claim": True}, "PVC data-sessions-s0-2"),
+        ({"credentials": {"tls": "own"}}, {}, "not valid for sessions-s0-2.sessions-headless.valkey.svc"),
+    ],
+)
+def test_preview_names_the_obstacle_and_the_risk(
+    api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch, spec: Fields, pod: Fields, cause: str
+) -> None:
+    fake.put(f"{NAMESPACE}/persistentvolumeclaims/data-sessions-s0-2", {"metadata": {"name": "data-sessions-s0-2"}})
+    monkeypatch.setattr(extra_copy, "read_certificates", Mock())
+    monkeypatch.setattr(extra_copy, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
+    (line,) = preview_extra_copy(replace(DESIRED, **spec), api, [replace(OUTDATED, **pod)], formed=True).lines
+    assert cause in line
+    assert "loses all data" in line
+
+
+def test_only_a_lasting_lack_of_room_counts() -> None:
+    clock = Mock(now=Mock(side_effect=[0, 10, 20, 30, 40]))
+    watch = RoomWatch(with_extra_copy(DESIRED), clock)
+    rejected = pod_of(EXTRA, phase="Absent", reason="FailedCreate", message="exceeded quota")
+    for pod in (rejected, pod_of(EXTRA), rejected, rejected):
+        watch.check([pod])
+    with pytest.raises(NoRoomError, match="exceeded quota"):
+        watch.check([rejected])
+
+
+def test_replica_stays_until_the_extra_copy_is_good() -> None:
+    rollout = simulate_rollout(spec_of(3, 2))
+    step = Replace((OUTDATED.member,))
+    rollout.world.recreate(EXTRA)
+    rollout.world.settle()
+    assert await_extra_copies(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods, step, [EXTRA])
+    rollout.reconcile()
+    assert not await_extra_copies(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods, step, [EXTRA])
+
+
+def test_switchover_does_not_fall_back_to_the_extra_copy() -> None:
+    rollout = simulate_rollout(spec_of(3, 2))
+    rollout.world.recreate(OUTDATED.member)
+    rollout.world.settle()
+    assert ObservedCluster(rollout.spec, rollout.world.view()).switchover_candidate(0) == EXTRA
+    assert ObservedCluster(rollout.spec, rollout.world.view(), [EXTRA]).switchover_candidate(0) is None
+
+
+def test_preflight_keeps_the_extra_copy_until_an_update_has_removed_it(api: Api, fake: FakeApi) -> None:
+    provider = PreflightProvider()
+    state = group_state(OWNER, "sessions", "replica", 2)
+    inputs = props(fake, objects=[], architecture="replica", replicas=1)
+    write_desired_state(api, "valkey", replace(state, has_extra_copy=True))
+    resumed = provider.check(inputs, inputs).inputs
+    assert resumed["has_extra_copy"] is True
+    write_desired_state(api, "valkey", replace(state, replicas=1))
+    later = provider.check(resumed, inputs).inputs
+    assert provider.diff("id", resumed, later).changes
+    assert not provider.diff("id", provider.read("id", resumed).outs or {}, later).changes
