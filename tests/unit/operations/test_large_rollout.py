@@ -17,6 +17,7 @@ from tests.unit.dataplane.cluster.views import endpoint, formed
 from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane import deadline, wait
 from valkeyctl.dataplane.cluster.steps import Action
+from valkeyctl.dataplane.copies import Copy
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.operation import SILENT
@@ -158,8 +159,12 @@ class LargeCluster(Rollout[Spec, View, Action]):
             return Member(shard, 1 - self.primaries[shard])
 
         instance = Mock(spec=["spec", "shards", "has_lost_slots", "pending_work", "switchover_candidate"])
+        instance.replica_copy = lambda member: Copy(has_data=self._link(member) == IN_SYNC)
         instance.spec, instance.has_lost_slots, instance.switchover_candidate = spec, False, other_member
-        instance.shards = {i: ObservedShard(i, {}, Member(i, ordinal), None) for i, ordinal in self.primaries.items()}
+        instance.shards = {
+            i: ObservedShard(i, {other_member(i): self._servers[other_member(i)]}, Member(i, ordinal), None)
+            for i, ordinal in self.primaries.items()
+        }
         instance.pending_work.return_value = PendingWork(frozenset(self._down()))
         return cast("ObservedInstance", instance)
 
