@@ -56,6 +56,6 @@ def written_config_maps(shards: int, replicas: int) -> dict[str, int]:
         "desired state": data_bytes({KEY: render_desired_state(desired)}),
         # The history holds the primaries a second time.
         "status": data_bytes({**rendered, "history": rendered["primaries"]}),
-        "agent bundle": len(agent_bundle(BUNDLE_FILE).content),
-        "Job bundle": len(agent_bundle(JOB_BUNDLE_FILE).content),
+        "agent bundle": len(agent_bundle(BUNDLE_FILE).compressed),
+        "Job bundle": len(agent_bundle(JOB_BUNDLE_FILE).compressed),
     }

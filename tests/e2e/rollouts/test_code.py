@@ -143,7 +143,7 @@ def test_a_release_replaces_pods_only_if_their_code_changes(
     sandbox, stack, before = module_sandbox, deployment.stack, runs(module_sandbox)
 
     with (
-        release(stack, "# A comment.", PROBE, SENTINEL_PROBE, AGENT),
+        release(stack, "# A comment.", PROBE, SENTINEL_PROBE),
         release(stack, "CHANGED = True", "valkeyctl/operations/update.py"),
     ):
         stack.run("preview", "--expect-no-changes")

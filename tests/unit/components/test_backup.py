@@ -225,8 +225,8 @@ def test_registry_is_the_prefix_of_all_images_from_docker_hub() -> None:
 
 
 def test_code_of_the_jobs_is_not_in_the_agent_bundle() -> None:
-    assert "valkeyctl/backup/create.py" in agent_bundle(JOB_BUNDLE_FILE).modules
-    assert not any(path.startswith("valkeyctl/backup/") for path in agent_bundle().modules)
+    assert "valkeyctl/backup/create.py" in agent_bundle(JOB_BUNDLE_FILE).files
+    assert not any(path.startswith("valkeyctl/backup/") for path in agent_bundle().files)
 
 
 def test_local_cluster_has_the_default_rclone_image() -> None:

@@ -1,11 +1,13 @@
 """Tests of the agent bundle: what changes its digest, what it contains, and that plain Python can run it."""
 
 import ast
+import io
 import os
 import shutil
 import subprocess
 import sys
 import tomllib
+import zipfile
 from collections.abc import Iterator
 from hashlib import sha256
 from importlib.util import find_spec, resolve_name
@@ -16,7 +18,6 @@ import pulumi
 import pytest
 
 import valkeyctl
-from valkeyctl.agent.bootstrap import MAIN_MODULE
 from valkeyctl.providers.bundle.archive import (
     BUNDLE_FILE,
     JOB_BUNDLE_FILE,
@@ -26,7 +27,6 @@ from valkeyctl.providers.bundle.archive import (
     build,
     bundle_content,
 )
-from valkeyctl.providers.bundle.sources import strip
 
 PACKAGE = Path(valkeyctl.__file__).parent
 
@@ -48,26 +48,13 @@ def original_file(path: str) -> Path:
     return Path(str(spec.origin)).parents[1] / path
 
 
-def run_with_main(main: str, directory: Path) -> subprocess.CompletedProcess[str]:
-    """Run the bundle as the container does, with `main` as the source of the agent's main module."""
-    bundle = agent_bundle()
-    modules = {**bundle.modules, "valkeyctl/agent/main.py": main}
-    (directory / BUNDLE_FILE).write_bytes(Bundle(bundle.loader, modules).content)
-    command = [sys.executable, "-I", "-S", "-B", BUNDLE_FILE]
+def run_with_main(main: str, directory: Path, file: str = BUNDLE_FILE) -> subprocess.CompletedProcess[str]:
+    """Run a bundle as the container does, with `main` added to its main module."""
+    files = dict(agent_bundle(file).files)
+    files[f"valkeyctl/{Path(file).stem}/main.py"] += main
+    (directory / file).write_bytes(Bundle(files).content)
+    command = [sys.executable, "-I", "-S", "-B", file]
     return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120, check=False)
-
-
-def normalized_ast(source: str | bytes) -> str:
-    """Dump a module's syntax tree without `pass` and without statements that are only a string."""
-
-    class Normalizer(ast.NodeTransformer):
-        def visit_Expr(self, node: ast.Expr) -> ast.Expr | None:
-            return None if isinstance(node.value, ast.Constant) and isinstance(node.value.value, str) else node
-
-        def visit_Pass(self, _node: ast.Pass) -> None:
-            return None
-
-    return ast.dump(Normalizer().visit(ast.parse(source)))
 
 
 def run_time_imports(node: ast.AST, package: str) -> Iterator[str]:
@@ -92,13 +79,6 @@ def test_paths_times_modes_and_line_endings_do_not_change_the_bundle(package: Pa
     assert build(link).content == agent_bundle().content
 
 
-def test_docstrings_and_comments_do_not_change_the_bundle(package: Path) -> None:
-    for file in package.rglob("*.py"):
-        source = file.read_bytes().replace(b'\n    """', b'\n    # A new comment.\n\n    """Reworded. ', 1)
-        file.write_bytes(b'"""A new\ndocstring."""\n' + source + b"# A new comment.\n")
-    assert build(package) == agent_bundle()
-
-
 def test_modules_that_the_agent_does_not_import_do_not_change_the_bundle(package: Path) -> None:
     for path in (
         "cli/main.py",
@@ -113,7 +93,7 @@ def test_modules_that_the_agent_does_not_import_do_not_change_the_bundle(package
 
 
 @pytest.mark.parametrize(
-    "path", ["agent/main.py", "kube/leases/reconcile.py", "dataplane/cluster/plan.py", "agent/bootstrap.py"]
+    "path", ["agent/main.py", "kube/leases/reconcile.py", "dataplane/cluster/plan.py", "providers/bundle/launcher.py"]
 )
 def test_code_that_the_agent_runs_changes_the_bundle(package: Path, path: str) -> None:
     append(package / path, "CHANGED = True\n")
@@ -130,29 +110,31 @@ def test_a_library_in_another_version_is_refused(monkeypatch: pytest.MonkeyPatch
 
 
 def test_the_package_pins_the_bundled_libraries() -> None:
-    project = tomllib.loads((PACKAGE.parent / "pyproject.toml").read_text())["project"]
+    project = tomllib.loads((PACKAGE.parents[1] / "pyproject.toml").read_text())["project"]
     assert {f"{name}=={version}" for name, version in LIBRARIES.items()} <= set(project["dependencies"])
 
 
 def test_the_file_format_is_the_same_on_every_python() -> None:
-    content = Bundle(b"pass", {"b.py": "x = 'é'", "a/__init__.py": ""}).content
-    assert sha256(content).hexdigest() == "ec693126bacf751e4879d67b3c9b0aed6c7f5b913ddd8b904c73eb6f8965eeae"
+    content = Bundle({"b.py": "x = 'é'", "a/__init__.py": ""}).compressed
+    assert sha256(content).hexdigest() == "5122b34305b98c0e987f2256f8dce1adc2e6f6eeb8297fbb2f5e0fdfd077ca86"
 
 
 def test_the_bundle_fits_into_a_config_map() -> None:
-    # The API server accepts 1 MiB for the whole ConfigMap.
-    assert len(agent_bundle().content) < 450 * 1024
+    # The API server accepts 1 MiB for the whole ConfigMap, and the Pod's copy may have 8 MiB. Both include the scripts.
+    assert len(agent_bundle().compressed) < 900 * 1024
+    assert len(agent_bundle().content) < 7 * 1024 * 1024
 
 
-def test_stripping_preserves_the_code_of_every_module() -> None:
-    modules = {**agent_bundle().modules, **agent_bundle(JOB_BUNDLE_FILE).modules}
-    del modules[f"{MAIN_MODULE}.py"]  # It is generated.
-    for file in map(original_file, modules):
-        assert normalized_ast(strip(file)) == normalized_ast(file.read_bytes()), file
+def test_the_bundle_is_a_zip_file_of_unmodified_sources() -> None:
+    with zipfile.ZipFile(io.BytesIO(agent_bundle().content)) as archive:
+        paths = set(archive.namelist()) - {"__main__.py", "NOTICES.txt", "urllib3/_version.py"}
+        assert {path.partition("/")[0] for path in paths} == {"valkeyctl", *LIBRARIES}
+        for path in paths:
+            assert archive.read(path).decode() == original_file(path).read_text("utf-8"), path
 
 
 def test_every_module_that_a_bundled_module_imports_is_bundled() -> None:
-    modules = agent_bundle().modules
+    modules = {path: text for path, text in agent_bundle().files.items() if path.endswith(".py")}
     installed = {
         file.relative_to(directory.parent).as_posix()
         for directory in (original_file(name) for name in ("valkeyctl", *LIBRARIES))
@@ -164,35 +146,41 @@ def test_every_module_that_a_bundled_module_imports_is_bundled() -> None:
             assert {f"{stem}.py", f"{stem}/__init__.py"} & installed <= set(modules), f"{path} imports {name}"
 
 
-def test_modules_import_from_memory_with_only_the_standard_library(tmp_path: Path) -> None:
-    own = [path for path in agent_bundle().modules if path.startswith("valkeyctl/")]
-    names = [path.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for path in own]
+@pytest.mark.parametrize("file", [BUNDLE_FILE, JOB_BUNDLE_FILE])
+def test_every_module_imports_with_only_the_standard_library(tmp_path: Path, file: str) -> None:
+    paths = [path for path in agent_bundle(file).files if path.startswith("valkeyctl/")]
+    names = [path.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for path in paths]
     main = f"""
 def main():
-    import importlib, pathlib, sys
-    pathlib.Path(sys.path[0]).write_bytes(b"the kubelet mounted another version")
+    import importlib
     for name in {names!r}:
-        module = importlib.import_module(name)
-        for exported in getattr(module, "__all__", ()):
-            getattr(module, exported)
-    for name, module in sys.modules.items():
-        print(name, getattr(module, "__file__", "-"))
+        print(importlib.import_module(name).__file__)
+"""
+    result = run_with_main(main, tmp_path, file)
+    assert result.returncode == 0, result.stderr
+    assert [line.partition(f"{file}/")[2] for line in result.stdout.splitlines()] == paths
+
+
+def test_a_module_is_compiled_once_and_tracebacks_quote_it(tmp_path: Path) -> None:
+    main = """
+def main():
+    import sys, traceback
+    sys.addaudithook(lambda event, args: event == "compile" and print(args[1]))
+    from valkeyctl.agent.topology.cluster import ClusterAgent
+    try:
+        ClusterAgent(None, None)
+    except AttributeError as error:
+        frame = traceback.extract_tb(error.__traceback__)[1]
+        sys.exit(f"{frame.lineno} {frame.line}")
 """
     result = run_with_main(main, tmp_path)
-    assert result.returncode == 0, result.stderr
-    files = dict(line.split(" ", 1) for line in result.stdout.splitlines())
-    for name in (
-        "valkeyctl.dataplane.cluster.reconcile",
-        "valkeyctl.agent.reconcile.leader",
-        "valkey.client",
-        "urllib3.response",
-    ):
-        assert files[name].endswith(f"agent.pyz/{name.replace('.', '/')}.py")
-    assert not [file for file in files.values() if "site-packages" in file]
+    assert result.stdout.count("agent/topology/cluster.py") == 1, result.stderr
+    number, line = result.stderr.strip().split(" ", 1)
+    assert (PACKAGE / "agent/topology/cluster.py").read_text().splitlines()[int(number) - 1].strip() == line
 
 
 def test_cache_is_used_only_while_it_matches_the_sources(package: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    builds = [Mock(content=content) for content in (b"first\n", b"edited", b"repaired", b"uncached")]
+    builds = [Mock(compressed=content) for content in (b"first\n", b"edited", b"repaired", b"uncached")]
     monkeypatch.setattr("valkeyctl.providers.bundle.archive.build", Mock(side_effect=builds))
     cached = package / "__pycache__" / BUNDLE_FILE
 

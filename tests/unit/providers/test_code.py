@@ -41,7 +41,7 @@ def put(fake: FakeApi, api_version: str, resource: str, item: dict[str, Any]) ->
 
 def test_create_writes_the_bundle_and_keeps_it_out_of_the_state(fake: FakeApi) -> None:
     state = write(fake, bundle=BUNDLE_FILE)
-    assert b64decode(fake.objects[FIRST]["binaryData"][BUNDLE_FILE]) == agent_bundle().content
+    assert b64decode(fake.objects[FIRST]["binaryData"]["agent.pyz.bz2"]) == agent_bundle().compressed
     assert fake.objects[FIRST]["immutable"]
     assert len(repr(state)) < 2000
     assert PROVIDER.read("id", state).outs == state

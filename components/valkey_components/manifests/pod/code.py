@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from valkeyctl.kube.labels import CODE_VOLUME, agent_name, backup_name
-from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, code_files, digest_of
+from valkeyctl.providers.bundle.archive import BUNDLE_FILE, COMPRESSED_SUFFIX, JOB_BUNDLE_FILE, code_files, digest_of
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
@@ -47,11 +47,13 @@ import _signal, os, sys, zipimport
 _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
 sys.dont_write_bytecode = True
 def install(source, copy):
+    from bz2 import decompress
     from hashlib import sha256
     files = {{n: open(source + n, "rb").read() for n in "{files}".split() if os.path.isfile(source + n)}}
     listing = "".join(sha256(content).hexdigest() + "  " + n + "\\n" for n, content in files.items())
     if sha256(listing.encode()).hexdigest() != "{digest}":
         sys.exit("{error}")
+    files["{entry}"] = decompress(files.pop("{entry}{suffix}"))
     for name, content in (*files.items(), (".verified", b"")):
         with open(copy + name, "wb") as file:
             file.write(content)
@@ -119,7 +121,7 @@ class Code:
         return [
             {"name": CODE_VOLUME, "config_map": {"name": self.config_map}},
             # In memory, so that a power loss cannot leave a partial copy that is marked as verified.
-            {"name": _COPY_VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "2Mi"}},
+            {"name": _COPY_VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "8Mi"}},
         ]
 
     def python_command(self) -> list[str]:
@@ -132,12 +134,13 @@ class Code:
 
     def _installer(self, template: str, entry: str | None) -> str:
         return template.format(
-            files=" ".join(sorted(filter(None, (*self.texts, self.bundle)))),
+            files=" ".join(sorted(code_files(self.texts, self.bundle))),
             digest=self.digest,
             error=f"ConfigMap {self.config_map} does not match its digest. Run `pulumi up`, then delete this Pod.",
             source=SOURCE_DIR,
             copy=INSTALL_DIR,
             entry=entry,
+            suffix=COMPRESSED_SUFFIX,
         )
 
 

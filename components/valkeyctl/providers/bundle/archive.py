@@ -1,7 +1,7 @@
 """The agent bundle, `agent.pyz`: the code that the sidecar runs on a stock Python image (ADR 0011).
 
-The bundle's digest is part of the Pod template, so a new digest replaces every Pod. The bundle therefore has only
-modules that the agent imports, without docstrings and comments, and is the same on every machine that runs Pulumi.
+A bundle is a zip file of unmodified sources. Its digest is part of the Pod template, so a new digest replaces every
+Pod. It therefore has only the modules that the agent imports, and is the same on every machine that runs Pulumi.
 The Jobs that move data have a bundle of their own, `backup.pyz`, so that a change to their code replaces no Pod.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import bz2
 import io
-import json
 import zipfile
 from collections.abc import Mapping
 from contextlib import suppress
@@ -17,56 +16,61 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property
 from hashlib import sha256
 from importlib import metadata
-from itertools import groupby
 from pathlib import Path
 
 import pulumi
 
-from valkeyctl.agent.bootstrap import MAIN_MODULE, MODULES_ENTRY
-from valkeyctl.providers.bundle.sources import collect, strip
+from valkeyctl.providers.bundle.sources import collect
 
-#: The bundles' keys in their ConfigMaps, and so the names of the mounted files.
+#: The bundles' file names in a Pod.
 BUNDLE_FILE, JOB_BUNDLE_FILE = "agent.pyz", "backup.pyz"
+#: The suffix of a bundle's key in its ConfigMap.
+COMPRESSED_SUFFIX = ".bz2"
 #: The libraries in the bundle and their versions. pyproject.toml pins the same versions.
 LIBRARIES = {"prometheus_client": "0.27.0", "urllib3": "2.8.0", "valkey": "6.2.0"}
 
 _PACKAGE = Path(__file__).resolve().parents[2]
 _ENTRY_MODULES = {BUNDLE_FILE: "valkeyctl.agent.main", JOB_BUNDLE_FILE: "valkeyctl.backup.main"}
 _NOTICES = "NOTICES.txt"
+#: Level 9 is 5% smaller, but takes every starting Pod longer to decompress.
+_BZIP2_LEVEL = 4
 _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
 _ZIP_SYSTEM_UNIX = 3
 #: Builds of one release of urllib3 differ in this generated file, so the bundle has its own.
 _URLLIB3_VERSION_FILE = "urllib3/_version.py"
-#: The two bundles share libraries.
-_compress = cache(bz2.compress)
 
 
 @dataclass(frozen=True)
 class Bundle:
-    """The contents of a bundle: the source of its `__main__.py`, the source of each module by path, and licenses."""
+    """The text files of a bundle, by path."""
 
-    loader: bytes
-    modules: Mapping[str, str] = field(repr=False)
-    notices: str = field(default="", repr=False)
+    files: Mapping[str, str] = field(repr=False)
 
     @cached_property
     def content(self) -> bytes:
-        """The bytes of the `.pyz` file.
+        """The `.pyz` file: an uncompressed zip file that records no time, file mode or operating system."""
+        buffer = io.BytesIO()
+        with zipfile.ZipFile(buffer, "w") as archive:
+            for path, text in sorted(self.files.items()):
+                entry = zipfile.ZipInfo(path, _ZIP_EPOCH)
+                entry.create_system = _ZIP_SYSTEM_UNIX
+                entry.external_attr = 0o100644 << 16
+                archive.writestr(entry, text, zipfile.ZIP_STORED)
+        return buffer.getvalue()
 
-        The zip entries are stored and the modules are compressed with bzip2, because the output of deflate differs
-        between zlib, zlib-ng and others.
+    @cached_property
+    def compressed(self) -> bytes:
+        """The `.pyz.bz2` file for the ConfigMap.
+
+        Deflating the entries instead would exceed a ConfigMap's 1 MiB, and give other bytes with zlib-ng than zlib.
         """
-        by_package = groupby(sorted(self.modules.items()), lambda module: _package_of(module[0]))
-        packages = {name: _compress(_to_json(dict(modules))) for name, modules in by_package}
-        sizes = json.dumps({name: len(package) for name, package in packages.items()}).encode()
-        modules = sizes + b"\n" + b"".join(packages.values())
-        return _zip({"__main__.py": self.loader, MODULES_ENTRY: modules, _NOTICES: self.notices.encode()})
+        return bz2.compress(self.content, _BZIP2_LEVEL)
 
 
 def code_files(texts: Mapping[str, str], bundle: str | None) -> dict[str, bytes]:
     """Return the files of a code ConfigMap by name: `texts`, and the named bundle, if any. Raises as `build`."""
     files = {name: text.encode() for name, text in texts.items()}
-    return files | ({bundle: bundle_content(bundle)} if bundle else {})
+    return files | ({bundle + COMPRESSED_SUFFIX: bundle_content(bundle)} if bundle else {})
 
 
 def digest_of(files: Mapping[str, bytes]) -> str:
@@ -77,7 +81,7 @@ def digest_of(files: Mapping[str, bytes]) -> str:
 
 @cache
 def bundle_content(file: str, package: Path = _PACKAGE) -> bytes:
-    """Return `build(package, file).content`, from a cache on disk if no source has changed. Raises as `build`.
+    """Return `build(package, file).compressed`, from a cache on disk if no source has changed. Raises as `build`.
 
     The cache is in the package's `__pycache__`, whose writers can already change the code. It starts with a checksum
     of both the sources and the content, so a stale or partly written file is rebuilt. It need not be writable.
@@ -87,7 +91,7 @@ def bundle_content(file: str, package: Path = _PACKAGE) -> bytes:
         checksum, _, content = path.read_bytes().partition(b"\n")
         if checksum == _checksum(sources + content):
             return content
-    content = build(package, file).content
+    content = build(package, file).compressed
     if _source_hash(package) == sources:  # Otherwise a source was edited during the build.
         with suppress(OSError):
             path.parent.mkdir(exist_ok=True)
@@ -106,17 +110,19 @@ def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
 
     Raises pulumi.RunError if a library is not installed in its pinned version.
     """
-    entry = _ENTRY_MODULES[file]
-    modules = collect(entry, _directories(package))
-    modules[f"{MAIN_MODULE}.py"] = f"from {entry} import main"
-    modules[_URLLIB3_VERSION_FILE] = f"__version__ = {LIBRARIES['urllib3']!r}"
-    notices = Path(__file__).with_name(_NOTICES).read_text("utf-8")
-    return Bundle(strip(package / "agent" / "bootstrap.py").encode(), modules, notices)
+    sources = collect(_ENTRY_MODULES[file], package, _library_directories())
+    sources["__main__.py"] = package / "providers" / "bundle" / "launcher.py"
+    sources[_NOTICES] = Path(__file__).with_name(_NOTICES)
+    # Text mode undoes the CRLF line endings of a checkout on Windows.
+    files = {path: source.read_text("utf-8") for path, source in sources.items()}
+    files[_URLLIB3_VERSION_FILE] = f"__version__ = {LIBRARIES['urllib3']!r}\n"
+    return Bundle(files)
 
 
 def _source_hash(package: Path) -> bytes:
     """Return a hash of all files that a build may read, including the code that builds."""
-    sources = (file for directory in _directories(package).values() for file in directory.rglob("*.py"))
+    directories = (package, *_library_directories().values())
+    sources = (file for directory in directories for file in directory.rglob("*.py"))
     files = (*filter(Path.is_file, sources), Path(__file__).with_name(_NOTICES))
     return digest_of({str(file): file.read_bytes() for file in files}).encode()
 
@@ -125,8 +131,8 @@ def _checksum(content: bytes) -> bytes:
     return sha256(content).hexdigest().encode()
 
 
-def _directories(package: Path) -> dict[str, Path]:
-    return {"valkeyctl": package, **{name: _library_directory(name) for name in LIBRARIES}}
+def _library_directories() -> dict[str, Path]:
+    return {name: _library_directory(name) for name in LIBRARIES}
 
 
 def _library_directory(name: str) -> Path:
@@ -141,23 +147,3 @@ def _library_directory(name: str) -> Path:
             f"  fix:   Run `pip install {required}` in the Python environment of the Pulumi program."
         )
     return Path(str(installed.locate_file(name)))
-
-
-def _package_of(path: str) -> str:
-    return path.removesuffix(".py").partition("/")[0]
-
-
-def _to_json(mapping: Mapping[str, str]) -> bytes:
-    return json.dumps(mapping, sort_keys=True).encode()
-
-
-def _zip(entries: Mapping[str, bytes]) -> bytes:
-    """Return an uncompressed zip file that records no time, file mode or operating system of this machine."""
-    buffer = io.BytesIO()
-    with zipfile.ZipFile(buffer, "w") as archive:
-        for name, content in sorted(entries.items()):
-            entry = zipfile.ZipInfo(name, _ZIP_EPOCH)
-            entry.create_system = _ZIP_SYSTEM_UNIX
-            entry.external_attr = 0o100644 << 16
-            archive.writestr(entry, content, zipfile.ZIP_STORED)
-    return buffer.getvalue()

@@ -26,7 +26,8 @@ class Installer:
 @pytest.fixture(params=["python", "sh"])
 def installer(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installer:
     monkeypatch.setattr(
-        "valkeyctl.providers.bundle.archive.bundle_content", {"a.pyz": Bundle(b"print('ran')", {}).content}.get
+        "valkeyctl.providers.bundle.archive.bundle_content",
+        {"a.pyz": Bundle({"__main__.py": "print('ran')"}).compressed}.get,
     )
     code = Code("cache-agent", {"start.sh": "echo ran", "probe.sh": "true"}, "a.pyz", {"a.conf": "port 1"})
     for name in ("source", "copy"):
@@ -37,7 +38,7 @@ def installer(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytes
     return Installer(command, tmp_path / "source", tmp_path / "copy")
 
 
-@pytest.mark.parametrize(("name", "missing"), [("probe.sh", False), ("a.pyz", False), ("a.conf", True)])
+@pytest.mark.parametrize(("name", "missing"), [("probe.sh", False), ("a.pyz.bz2", False), ("a.conf", True)])
 def test_nothing_is_installed_until_every_file_matches(installer: Installer, name: str, *, missing: bool) -> None:
     file = installer.source / name
     original = file.rename(file.with_name("original"))
