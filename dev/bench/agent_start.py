@@ -146,7 +146,7 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 
 def main() -> int:
-    """Run the benchmark. Returns 1 if a target is missed."""
+    """Run the benchmark."""
     parser = argument_parser("agent_start", __doc__)
     parser.add_argument(
         "--baseline", default=RELEASE, help="revision or release to compare with (default: %(default)s)"
@@ -155,7 +155,7 @@ def main() -> int:
     arguments = parser.parse_args()
     samples: list[Sample] = []
     with checkout(arguments.baseline) as other, ThreadPoolExecutor() as pool:
-        bundles = build_bundle(CHECKOUT, other / "ours.pyz"), build_bundle(other, other / "baseline.pyz")
+        bundles = build_bundle(CHECKOUT, other / "ours" / "agent.pyz"), build_bundle(other, other / "agent.pyz")
         for _ in range(arguments.runs):
             samples.append(Sample(*pool.map(partial(measure, arguments.python), bundles)))
             print_sample(samples[-1])
