@@ -6,20 +6,18 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server.client import ServerConnection, ServerLink
 from valkeyctl.agent.server.state import ServerState, in_sync_replicas
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import Candidate, best_first
+from valkeyctl.dataplane.replication.clients import Routing
+from valkeyctl.dataplane.replication.switchover import SwitchoverDriver
 from valkeyctl.dataplane.wait import CLOCK, Clock
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.peers.group import ReplicationGroup
-    from valkeyctl.dataplane.replication.clients import Routing
 
 SOURCE = "prestop"
 POLL_TIMEOUT_S = 1.0
@@ -108,8 +106,6 @@ def drive_switchover(
 
     Returns False only if the target certainly was not and will not be promoted.
     """
-    from valkeyctl.dataplane.replication.switchover import SwitchoverDriver  # noqa: PLC0415 - not needed for a start
-
     own = local.environment.member
     links = {member: ServerLink(partial(connect, member)) for member in (own, *replicas)}
     driver = SwitchoverDriver(own, target, replicas[target], links, routing, clock)
