@@ -97,6 +97,7 @@ def build_bundle(tree: Path, file: Path) -> Path:
     """Write the agent bundle of the source tree `tree` to `file`, and return `file`."""
     # Release 0.3 has its packages at the top.
     env = {**os.environ, "PYTHONPATH": isolated_python_path(tree / "components", tree)}
+    file.parent.mkdir(exist_ok=True)
     file.write_bytes(subprocess.check_output([sys.executable, "-c", PRINT_BUNDLE], cwd=tree, env=env))
     # A real agent reads no kubeconfig, so it does not pay for PyYAML. The fake API server's kubeconfig is JSON.
     with zipfile.ZipFile(file, "a") as archive:
@@ -146,7 +147,7 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 
 def main() -> int:
-    """Run the benchmark."""
+    """Run the benchmark. Returns 1 if a target is missed."""
     parser = argument_parser("agent_start", __doc__)
     parser.add_argument(
         "--baseline", default=RELEASE, help="revision or release to compare with (default: %(default)s)"
