@@ -13,7 +13,6 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from valkeyctl.agent.data_loss import report_lost_writes
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
@@ -34,10 +33,6 @@ from valkeyctl.kube.api.objects import path_of, terminating
 from valkeyctl.kube.labels import FAILOVER, STILL_SERVING_ANNOTATION
 from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.storage import has_claim
-
-if TYPE_CHECKING:
-    pass
-
 
 QUERY_S = 1.0
 """Seconds between queries to the API server, and the timeout of each request."""

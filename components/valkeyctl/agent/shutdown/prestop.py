@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, THROTTLE_PAUSE_MS
+from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember
@@ -16,9 +17,6 @@ from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.objects import terminating
 from valkeyctl.kube.records.status import read_status
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.failover.base import FailoverMode
 
 TEARDOWN_OUTCOME = "switchover skipped: the instance is being destroyed"
 

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from valkeyctl.dataplane.cluster.parse import ROLE, is_primary
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple, parse_client_list, parse_info
+from valkeyctl.dataplane.replication.clients import Server
 from valkeyctl.dataplane.wait import Poll
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.replication.clients import Server
 
 PAUSE_MS = 150
 """The time for which clients wait for the election, after which they get MOVED. valkey-glide gives up after 250 ms."""

@@ -19,8 +19,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
+from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.errors import ConnectFailedError, ReplyError, UnreachableError, ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Address, Member
@@ -36,9 +37,6 @@ from valkeyctl.dataplane.replication.clients import (
 from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, NO_PRIMARY
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import CLOCK, Clock, Poll
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.connection.client import Command
 
 CATCH_UP_S = 4.0
 """Seconds for the target to catch up. After that, the primary keeps its role."""
