@@ -112,7 +112,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 06b5b8a75ea835e9
+        valkeyctl/revision: f028334b35dc28c3
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -292,11 +292,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap cache-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -485,7 +487,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:
@@ -560,7 +562,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 06b5b8a75ea835e9
+        valkeyctl/revision: f028334b35dc28c3
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -740,11 +742,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap cache-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -933,7 +937,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:

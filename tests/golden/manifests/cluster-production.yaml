@@ -196,11 +196,13 @@ spec:
               _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
               sys.dont_write_bytecode = True
               def install(source, copy):
+                  from bz2 import decompress
                   from hashlib import sha256
-                  files = {n: open(source + n, "rb").read() for n in "backup.pyz".split() if os.path.isfile(source + n)}
+                  files = {n: open(source + n, "rb").read() for n in "backup.pyz.bz2".split() if os.path.isfile(source + n)}
                   listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
                   if sha256(listing.encode()).hexdigest() != "<code-digest>":
                       sys.exit("ConfigMap catalog-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  files["backup.pyz"] = decompress(files.pop("backup.pyz.bz2"))
                   for name, content in (*files.items(), (".verified", b"")):
                       with open(copy + name, "wb") as file:
                           file.write(content)
@@ -342,7 +344,7 @@ spec:
             name: code-source
           - emptyDir:
               medium: Memory
-              sizeLimit: 2Mi
+              sizeLimit: 8Mi
             name: code
           - name: job-api
             projected:
@@ -475,11 +477,13 @@ spec:
               _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
               sys.dont_write_bytecode = True
               def install(source, copy):
+                  from bz2 import decompress
                   from hashlib import sha256
-                  files = {n: open(source + n, "rb").read() for n in "backup.pyz".split() if os.path.isfile(source + n)}
+                  files = {n: open(source + n, "rb").read() for n in "backup.pyz.bz2".split() if os.path.isfile(source + n)}
                   listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
                   if sha256(listing.encode()).hexdigest() != "<code-digest>":
                       sys.exit("ConfigMap catalog-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  files["backup.pyz"] = decompress(files.pop("backup.pyz.bz2"))
                   for name, content in (*files.items(), (".verified", b"")):
                       with open(copy + name, "wb") as file:
                           file.write(content)
@@ -680,7 +684,7 @@ spec:
             name: code-source
           - emptyDir:
               medium: Memory
-              sizeLimit: 2Mi
+              sizeLimit: 8Mi
             name: code
           - name: job-api
             projected:
@@ -1207,7 +1211,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: e036a1abf937edb7
+        valkeyctl/revision: da66b1bd83ebc99b
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1422,11 +1426,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap catalog-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1639,7 +1645,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:

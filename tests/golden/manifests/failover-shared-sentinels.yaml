@@ -945,7 +945,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: bed245475a98f24a
+        valkeyctl/revision: 9170b85bb62bcac1
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1133,11 +1133,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap carts-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1342,7 +1344,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:
@@ -1419,7 +1421,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: f669aa4289bc3c7b
+        valkeyctl/revision: 5aa8b092a209e09f
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1607,11 +1609,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap orders-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1816,7 +1820,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:
@@ -1889,7 +1893,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 79f23f8fa2c7c56c
+        valkeyctl/revision: c1b0c2cabbcd4f66
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders
@@ -2144,7 +2148,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - emptyDir:
           medium: Memory

@@ -772,7 +772,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: ba5961091f50722e
+        valkeyctl/revision: 2905723b569beee5
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -960,11 +960,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap carts-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1169,7 +1171,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:
@@ -1242,7 +1244,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 1aaad916988ada19
+        valkeyctl/revision: efb48b5beb08cc72
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: carts
@@ -1497,7 +1499,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - emptyDir:
           medium: Memory

@@ -248,11 +248,13 @@ spec:
               _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
               sys.dont_write_bytecode = True
               def install(source, copy):
+                  from bz2 import decompress
                   from hashlib import sha256
-                  files = {n: open(source + n, "rb").read() for n in "backup.pyz".split() if os.path.isfile(source + n)}
+                  files = {n: open(source + n, "rb").read() for n in "backup.pyz.bz2".split() if os.path.isfile(source + n)}
                   listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
                   if sha256(listing.encode()).hexdigest() != "<code-digest>":
                       sys.exit("ConfigMap queue-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  files["backup.pyz"] = decompress(files.pop("backup.pyz.bz2"))
                   for name, content in (*files.items(), (".verified", b"")):
                       with open(copy + name, "wb") as file:
                           file.write(content)
@@ -334,7 +336,7 @@ spec:
             name: code-source
           - emptyDir:
               medium: Memory
-              sizeLimit: 2Mi
+              sizeLimit: 8Mi
             name: code
           - name: job-api
             projected:
@@ -1587,7 +1589,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 63dc509df01910c7
+        valkeyctl/revision: e7db61c2811f4a82
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1791,11 +1793,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap queue-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -2009,7 +2013,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:
@@ -2104,7 +2108,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 95b78c19d082416f
+        valkeyctl/revision: 50a57dcfb089cd1a
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2382,7 +2386,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - emptyDir:
           medium: Memory

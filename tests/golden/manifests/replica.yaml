@@ -150,11 +150,13 @@ spec:
               _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
               sys.dont_write_bytecode = True
               def install(source, copy):
+                  from bz2 import decompress
                   from hashlib import sha256
-                  files = {n: open(source + n, "rb").read() for n in "backup.pyz".split() if os.path.isfile(source + n)}
+                  files = {n: open(source + n, "rb").read() for n in "backup.pyz.bz2".split() if os.path.isfile(source + n)}
                   listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
                   if sha256(listing.encode()).hexdigest() != "<code-digest>":
                       sys.exit("ConfigMap cache-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  files["backup.pyz"] = decompress(files.pop("backup.pyz.bz2"))
                   for name, content in (*files.items(), (".verified", b"")):
                       with open(copy + name, "wb") as file:
                           file.write(content)
@@ -234,7 +236,7 @@ spec:
             name: code-source
           - emptyDir:
               medium: Memory
-              sizeLimit: 2Mi
+              sizeLimit: 8Mi
             name: code
           - name: job-api
             projected:
@@ -337,11 +339,13 @@ spec:
               _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
               sys.dont_write_bytecode = True
               def install(source, copy):
+                  from bz2 import decompress
                   from hashlib import sha256
-                  files = {n: open(source + n, "rb").read() for n in "backup.pyz".split() if os.path.isfile(source + n)}
+                  files = {n: open(source + n, "rb").read() for n in "backup.pyz.bz2".split() if os.path.isfile(source + n)}
                   listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
                   if sha256(listing.encode()).hexdigest() != "<code-digest>":
                       sys.exit("ConfigMap cache-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  files["backup.pyz"] = decompress(files.pop("backup.pyz.bz2"))
                   for name, content in (*files.items(), (".verified", b"")):
                       with open(copy + name, "wb") as file:
                           file.write(content)
@@ -471,7 +475,7 @@ spec:
             name: code-source
           - emptyDir:
               medium: Memory
-              sizeLimit: 2Mi
+              sizeLimit: 8Mi
             name: code
           - name: job-api
             projected:
@@ -987,7 +991,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 235de6c42e7a1292
+        valkeyctl/revision: f78e489fb00769d6
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1173,11 +1177,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap cache-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1377,7 +1383,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:

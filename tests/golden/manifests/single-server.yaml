@@ -150,11 +150,13 @@ spec:
               _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
               sys.dont_write_bytecode = True
               def install(source, copy):
+                  from bz2 import decompress
                   from hashlib import sha256
-                  files = {n: open(source + n, "rb").read() for n in "backup.pyz".split() if os.path.isfile(source + n)}
+                  files = {n: open(source + n, "rb").read() for n in "backup.pyz.bz2".split() if os.path.isfile(source + n)}
                   listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
                   if sha256(listing.encode()).hexdigest() != "<code-digest>":
                       sys.exit("ConfigMap scratch-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  files["backup.pyz"] = decompress(files.pop("backup.pyz.bz2"))
                   for name, content in (*files.items(), (".verified", b"")):
                       with open(copy + name, "wb") as file:
                           file.write(content)
@@ -326,7 +328,7 @@ spec:
             name: code-source
           - emptyDir:
               medium: Memory
-              sizeLimit: 2Mi
+              sizeLimit: 8Mi
             name: code
           - name: job-api
             projected:
@@ -855,7 +857,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 4ee95d5f9972581c
+        valkeyctl/revision: 128152148fb987c5
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1041,11 +1043,13 @@ spec:
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
           sys.dont_write_bytecode = True
           def install(source, copy):
+              from bz2 import decompress
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap scratch-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1247,7 +1251,7 @@ spec:
         name: code-source
       - emptyDir:
           medium: Memory
-          sizeLimit: 2Mi
+          sizeLimit: 8Mi
         name: code
       - name: declared
         projected:
