@@ -18,7 +18,7 @@ from .versions import RELEASES, SUPPORTED, catalog_of, is_newer_than_catalog, mi
 #: Minimum memory limit of a server. It covers the backlog and a few clients, without any keys.
 MIN_SERVER_MEMORY = "32Mi"
 
-#: Minimum memory limit of an agent. A reconcile needs 40 MiB with all modules imported, plus memory for the plan.
+#: Minimum memory limit of an agent. Its heap and its bundle need over 40 MiB, and a reconcile more for the plan.
 MIN_AGENT_MEMORY = "64Mi"
 
 
