@@ -259,7 +259,8 @@ def _destroy(cluster: Cluster, stack_name: str, progress: Progress) -> list[str]
     A failure is only logged, because removing the cluster deletes the stack's resources anyway. Returns the names of
     the other stacks in the local backend. Their state must be kept: they may deploy to a different cluster.
     """
-    record, backend = cluster.record(), cluster.layout.state / "pulumi"
+    record = cluster.record()
+    backend = cluster.layout.state / "pulumi"
     if record is None or not backend.is_dir():
         return []
     built = tools.present()

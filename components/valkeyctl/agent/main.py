@@ -42,7 +42,8 @@ class Agent:
 
     def __init__(self, environment: Environment, log: Log) -> None:
         """Create and connect the parts. Raises OSError if the port or the shared volume cannot be used."""
-        self._environment, self._log = environment, log
+        self._environment = environment
+        self._log = log
         self._threads = Threads(log)
         self._topology = create_topology(environment, log)
         self._local = self._topology.local
@@ -54,7 +55,8 @@ class Agent:
         self._eviction = EvictionLabeler(self._local.with_own_api(), readiness)
         checks = {"/started": readiness.started, "/ready": readiness.ready, "/alive": self._threads.alive}
         probes = {path: probe(check) for path, check in checks.items()}
-        routes, address = {**probes, **self._topology.routes()}, environment.address
+        routes = {**probes, **self._topology.routes()}
+        address = environment.address
         self._self_check = SelfCheck(self._local, self._topology.peers, self._threads, self._topology.mode)
         routes[SELF_CHECK_PATH] = self._self_check.respond
         if "KUBERNETES_SERVICE_HOST" in os.environ:

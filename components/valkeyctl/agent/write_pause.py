@@ -41,7 +41,8 @@ class WritePause:
         self._primary: str | None = None
         self._is_paused = False
         self._max_buffers = 0
-        self._connected_at = self._sentinels_reset_at = float("-inf")
+        self._connected_at = float("-inf")
+        self._sentinels_reset_at = float("-inf")
 
     def _open(self) -> ServerConnection:
         if self._primary and self._upstream is not None:
@@ -53,13 +54,19 @@ class WritePause:
         state = self._local.monitor.state
         if not state.serving:
             return  # A busy server keeps its role.
-        # No writes reach a replica whose link is down.
         host = state.fields.get("master_host", NO_PRIMARY.host)
-        primary = None if state.is_replica and not state.link_up else "" if host == NO_PRIMARY.host else host
-        if primary != self._primary or (self._connection.link is not None and self._connection.link.is_closed()):
+        if state.is_replica and not state.link_up:
+            primary = None  # No writes reach a replica whose link is down.
+        elif host == NO_PRIMARY.host:
+            primary = ""
+        else:
+            primary = host
+        link = self._connection.link
+        if primary != self._primary or (link is not None and link.is_closed()):
             self.end()
             self._connection.close()
-            self._primary, self._connected_at = primary, float("-inf")
+            self._primary = primary
+            self._connected_at = float("-inf")
         if not self._connection.link and primary is not None and time.monotonic() >= self._connected_at + RECONNECT_S:
             with suppress(OSError, MalformedReplyError):
                 self._connection.open()
@@ -70,7 +77,8 @@ class WritePause:
         self.connect()
         if (link := self._connection.link) is None:
             return
-        is_first, self._is_paused = not self._is_paused, True
+        is_first = not self._is_paused
+        self._is_paused = True
         try:
             memory = link.execute(("CLIENT", "PAUSE", pause_ms, "WRITE"), ("INFO", "memory"))[1]
             buffers = int(info_fields(memory)["mem_clients_normal"])
@@ -90,10 +98,13 @@ class WritePause:
 
     def end(self) -> None:
         """End the pause, unless another caller has a longer one. Valkey 8.0 does not report that, so it expires."""
-        link, was_paused, self._is_paused = self._connection.link, self._is_paused, False
+        link = self._connection.link
+        was_paused = self._is_paused
+        self._is_paused = False
         if link is None or not was_paused:
             return
-        query, shorten = ("INFO", "clients"), (("CLIENT", "UNPAUSE"), ("CLIENT", "PAUSE", RELEASE_MS, "WRITE"))
+        query = ("INFO", "clients")
+        shorten = (("CLIENT", "UNPAUSE"), ("CLIENT", "PAUSE", RELEASE_MS, "WRITE"))
         try:
             if 0 < _remaining_ms(link.execute(query)[0]) <= THROTTLE_PAUSE_MS:
                 # The transaction shows whether a longer pause has begun since the query.

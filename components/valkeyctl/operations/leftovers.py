@@ -38,7 +38,8 @@ def _delete_unrecorded(change: Change) -> None:
 
 def _delete_orphans(change: Change) -> None:
     """Delete the orphaned Pods of a destroyed instance, unless another stack owns it. Idempotent."""
-    new, found = change.new, orphans_of(change.new)
+    new = change.new
+    found = orphans_of(change.new)
     # Pods have no owner annotation, so the status ConfigMap decides.
     status = new.api.find(path_of("v1", "configmaps", new.namespace, status_name(new.instance))) if found else None
     if status is not None and owner_of(status) not in new.owners:

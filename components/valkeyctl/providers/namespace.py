@@ -98,7 +98,8 @@ def _lacks_sentinels(props: Props, owner: str) -> bool:
 
 def _removed_instances(props: Props) -> dict[str, str]:
     """Return the stack's instances that exist but are no longer declared. Empty if that cannot be determined."""
-    desired, ref = props.get("instances"), instance_ref_of(props)
+    desired = props.get("instances")
+    ref = instance_ref_of(props)
     if desired is None or is_unknown([desired, ref.namespace, ref.context, ref.kubeconfig]):
         return {}
     try:

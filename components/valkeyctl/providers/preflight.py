@@ -96,7 +96,8 @@ class PreflightProvider(Provider):
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
         """Record whether the instance is lost, and that a resumed rollout has removed its extra copies."""
-        if (outputs := parse_preflight(props)).lost is not None:
+        outputs = parse_preflight(props)
+        if outputs.lost is not None:
             props = {**props, "lost": is_lost(outputs)}
         with suppress(ValkeyctlError):
             if props.get("has_extra_copy") and not has_extra_copy(outputs.api, outputs):
@@ -247,7 +248,8 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
 
         `provider_id` is the ID of the program's Kubernetes provider, if `connection` is derived from it.
         """
-        self.connection, self.args = connection, args
+        self.connection = connection
+        self.args = args
         self._objects: list[Mapping[str, pulumi.Input[str]]] = []
         # Not an Output, because one unknown name would make the whole list unknown.
         self._all_objects = asyncio.Future[object]()

@@ -42,7 +42,8 @@ class KnownConnections:
         or else the latest one to the same API server. A working connection is kept, because the credentials of other
         resources may not be authorized for this delete.
         """
-        own, known = connection_key(props), list(self._declared)
+        own = connection_key(props)
+        known = list(self._declared)
         if not known or own in known or not _credentials_rejected(own):
             return props
         replacement = self._successors.get(own)

@@ -50,7 +50,8 @@ class UpgradeBackupProvider(Provider):
     def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Take a backup if an upgrade is about to begin. Resumable. Raises like `back_up_before`."""
         api = client_of(news, retry_s=API_RETRY_S)
-        ref, timeout_s = instance_ref_of(news), float(news["timeout_s"])
+        ref = instance_ref_of(news)
+        timeout_s = float(news["timeout_s"])
         if upgrade := _pending_upgrade(api, news):
             back_up_before(upgrade, api, ref, request.engine, stall_timeout_s=timeout_s)
         return news

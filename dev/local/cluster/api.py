@@ -61,7 +61,8 @@ class Api:
 
 def object_path(manifest: Mapping[str, Any]) -> str:
     """Return the API path of the object that a manifest describes."""
-    version, kind = str(manifest["apiVersion"]), str(manifest["kind"])
+    version = str(manifest["apiVersion"])
+    kind = str(manifest["kind"])
     metadata = manifest["metadata"]
     prefix = f"/apis/{version}" if "/" in version else f"/api/{version}"
     namespace = f"/namespaces/{metadata['namespace']}" if "namespace" in metadata else ""

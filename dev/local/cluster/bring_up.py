@@ -90,7 +90,8 @@ def _start(
     with progress.step("Waiting for the API server"):
         _apply_addons(cluster, desired_state, record, timeout_s)
     with progress.step("Waiting for the nodes, Services and DNS"):
-        log_wait, watchdog = _wait_logger(progress), KubeProxyWatchdog(cluster)
+        log_wait = _wait_logger(progress)
+        watchdog = KubeProxyWatchdog(cluster)
 
         def on_problems(problems: list[health.Problem]) -> None:
             log_wait(problems)
@@ -152,7 +153,8 @@ def _apply_addons(cluster: Cluster, desired_state: Desired, record: Record, time
 
 def _wait_logger(progress: Progress) -> Callable[[list[health.Problem]], None]:
     """Return a callback that logs the first problem whenever it changes, once the wait has become unusually long."""
-    started, last_logged = time.monotonic(), ""
+    started = time.monotonic()
+    last_logged = ""
 
     def log_wait(problems: list[health.Problem]) -> None:
         nonlocal last_logged

@@ -160,7 +160,8 @@ def _dns_check(machine: Machine, subnets: Subnets) -> Callable[[], list[Problem]
         pid = machine.pid()
         if pid is None:
             return []
-        server, name = str(subnets.dns_service), f"kubernetes.default.svc.{CLUSTER_DOMAIN}"
+        server = str(subnets.dns_service)
+        name = f"kubernetes.default.svc.{CLUSTER_DOMAIN}"
         argv = ["nsenter", f"--net=/proc/{pid}/ns/net", sys.executable, "-I", "-S", str(_PROBE), server, name]
         try:
             result = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=_PROBE_TIMEOUT_S)

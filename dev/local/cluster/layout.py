@@ -141,7 +141,8 @@ class Layout:
 
     def host_links(self) -> Iterable[IPv4Network]:
         """Yield the candidate /30 subnets for the link to the host, in order of preference."""
-        first, count = int(self._digest(), 16) % 4096, HOST_LINKS.num_addresses // 4
+        first = int(self._digest(), 16) % 4096
+        count = HOST_LINKS.num_addresses // 4
         for offset in range(count):  # Try the whole range: some proxies claim all of 198.18.0.0/16.
             yield IPv4Network((int(HOST_LINKS.network_address) + 4 * ((first + offset) % count), 30))
 

@@ -94,7 +94,8 @@ class Machine:
 
         Any remaining processes of the machine are killed first. Its data is kept.
         """
-        spec, services = self._read(_SPEC), self._read(_SERVICES)
+        spec = self._read(_SPEC)
+        services = self._read(_SERVICES)
         if spec is None or services is None:
             raise LocalError(f"{self.name} does not exist", fix="create it with `python -m dev.local up`")
         self.cgroups.kill(self.name)

@@ -26,9 +26,11 @@ def sysctls(layout: Layout, *, forwarding: bool) -> dict[str, str]:
     """Return the IP settings of a machine's network namespace, by /proc/sys path."""
     if layout.subnets.is_ipv6:
         # Duplicate address detection would make each new address unusable for a second or two.
-        forward, per_device = "ipv6/conf/all/forwarding", {"ipv6/conf/{}/disable_ipv6": 0, "ipv6/conf/{}/accept_dad": 0}
+        forward = "ipv6/conf/all/forwarding"
+        per_device = {"ipv6/conf/{}/disable_ipv6": 0, "ipv6/conf/{}/accept_dad": 0}
     else:
-        forward, per_device = "ipv4/ip_forward", {"ipv6/conf/{}/disable_ipv6": 1, "ipv4/conf/{}/rp_filter": 0}
+        forward = "ipv4/ip_forward"
+        per_device = {"ipv6/conf/{}/disable_ipv6": 1, "ipv4/conf/{}/rp_filter": 0}
     values = {name.format(device): value for name, value in per_device.items() for device in ("all", "default")}
     return {f"/proc/sys/net/{name}": str(value) for name, value in {forward: int(forwarding), **values}.items()}
 

@@ -43,7 +43,8 @@ def fetch(release: Release, programs: Sequence[str], into: Path, work_dir: Path)
 
     Raises DownloadError if the release is unreachable, fails verification or lacks a program.
     """
-    checksums, archive = work_dir / release.checksums, work_dir / release.archive
+    checksums = work_dir / release.checksums
+    archive = work_dir / release.archive
     for file in (checksums, archive):
         _download(f"{release.url}/{file.name}", file)
     with archive.open("rb") as content:

@@ -91,7 +91,8 @@ def initialize_users(environment: Environment, log: Log) -> None:
     """
     applied = AppliedUsers(environment)
     try:
-        users, hashes = applied.specs, applied.hashes
+        users = applied.specs
+        hashes = applied.hashes
         if users:
             applied.write_specs(users)
         if missing := [user for user in users if user.secret and user.name not in hashes]:

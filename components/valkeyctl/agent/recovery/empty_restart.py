@@ -86,8 +86,12 @@ class EmptyRestartReporter:
             return
         # A drained cluster node has no slots, but must still record that its keys are gone.
         is_recorded = self._recorded is not None and self._recorded.run_id == state.run_id
-        if is_recorded or (_is_primary(state) and self._check_start(state)):
-            self._record_contents(state)
+        if not is_recorded:
+            if not _is_primary(state):
+                return
+            if not self._check_start(state):
+                return
+        self._record_contents(state)
 
     def _check_start(self, state: ServerState) -> bool:
         """Report it if a new primary lacks the shard's earlier data. Return False if its role was only stale."""

@@ -555,7 +555,10 @@ def _load(data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
 def _load_contents(data: Mapping[str, str]) -> dict[int, ShardContents]:
     contents: dict[int, ShardContents] = {}
     for key in data:
-        if (match := _CONTENTS_KEY.fullmatch(key)) and (record := _load(data, key, ShardContents)):
+        match = _CONTENTS_KEY.fullmatch(key)
+        if match is None:
+            continue
+        if record := _load(data, key, ShardContents):
             contents[int(match[1])] = record
     return contents
 

@@ -60,7 +60,8 @@ def check_platform(change: Change) -> None:
 
     Uses API discovery, which needs no RBAC rule for CustomResourceDefinitions.
     """
-    api, objects = change.new.api, change.new.objects
+    api = change.new.api
+    objects = change.new.objects
     check_kubernetes_version(api)
     for api_version, kind in sorted({(item.api_version, item.kind) for item in objects if item.kind in _CUSTOM_KINDS}):
         served: list[Object] = (api.find(f"/apis/{api_version}") or {}).get("resources") or []
@@ -98,7 +99,8 @@ def warn_of_adoption(change: Change) -> None:
 
 def refuse_unsafe_changes(change: Change) -> None:
     """Reject changes that lose data without `allow_data_loss`, and a Secret whose password the servers do not use."""
-    new, status = change.new, change.new.read_status()
+    new = change.new
+    status = change.new.read_status()
     refuse_unsafe(change, status, runs=bool(change.running))
     _refuse_password_change(new, status, change.running)
     last_status = status or _retained_status(new)
@@ -148,7 +150,8 @@ def refuse_downgrade(change: Change) -> None:
     version, the servers are queried, because an upgrade that has reached only replicas may still be reversible (see
     `nodes_blocking_downgrade`). If no server is reachable, the status decides.
     """
-    new, version = change.new, change.new.version
+    new = change.new
+    version = change.new.version
     desired = minor_version_tuple(version)
     status = new.read_status()
     if desired is None or status is None or not status.formed or status.destroying:
@@ -185,7 +188,8 @@ def _refuse_password_change(new: PreflightInputs, status: InstanceStatus | None,
     The current Secret is taken from `servers`, the running Pods. The status is not reliable for this, because an update
     that failed on this very change may have written the new spec there. Raises ChangeRefusedError or KubeError.
     """
-    api, credentials = new.api, new.client_secret
+    api = new.api
+    credentials = new.client_secret
     if credentials is None or status is None or not status.formed or status.destroying:
         return
     old = password_in_use(servers)
@@ -195,7 +199,8 @@ def _refuse_password_change(new: PreflightInputs, status: InstanceStatus | None,
         desired = read_credentials(api, new.namespace, credentials, instance=new.instance)
     except SecretMissingError as error:
         matching_pods = [pod for pod in servers if mounts_password_secret(pod, old["secretName"])]
-        name, key = str(credentials["secretName"]), str(credentials.get("key") or "password")
+        name = str(credentials["secretName"])
+        key = str(credentials.get("key") or "password")
         owner = new.owner if name == secret_name(new.instance) else ""
         raise ChangeRefusedError(
             f"cannot switch from Secret '{old['secretName']}', whose password the running servers use",
@@ -237,7 +242,8 @@ def warn_of_newlines(change: Change) -> None:
 
 def check_source(change: Change) -> None:
     """Reject `follow` for an instance that is not new, and other changes together with a fence or a promotion."""
-    old, new = change.old, change.new
+    old = change.old
+    new = change.new
     desired = new.source
     changes_mode = new.paused or new.architecture != old.architecture
     # After a failed cutover, only the published state still has the source.
@@ -279,7 +285,8 @@ def refuse_orphan_removal(change: Change) -> None:
     nothing can migrate its slots, switch over or pause its writes before it is removed. If its StatefulSet is no longer
     declared, nothing would remove it at all.
     """
-    old, new = change.old, change.as_pause
+    old = change.old
+    new = change.as_pause
     found = orphans_of(new, old.names_of("StatefulSet"))
     if dropped := [orphan.pod for orphan in found if not _is_declared(orphan, new)]:
         raise ChangeRefusedError(

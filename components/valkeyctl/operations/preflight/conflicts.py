@@ -73,7 +73,9 @@ def read_existing_pods(new: PreflightInputs) -> ExistingPods:
 
     With `allow_downtime`, Pods that are about to run count too, and so do those that an unfinished pause is stopping.
     """
-    api, sentinels, consent = new.api, new.sentinels, new.allow_downtime
+    api = new.api
+    sentinels = new.sentinels
+    consent = new.allow_downtime
     published = read_published_state(api, new) if consent else None
 
     def counts(pod: Object) -> bool:
@@ -96,7 +98,8 @@ def find_conflict(new: PreflightInputs, pods: ExistingPods) -> Conflict | None:
     """Return the first change that conflicts with `pods`, or None. Raises like `trust_problem`, or KubeError."""
     # The owner of a shared set checks its certificate.
     mounted = set(map(mounted_certificates, pods.own if new.has_servers else pods.shared_sentinels))
-    secret, domain = new.tls.secret_name if new.tls else "", new.cluster_domain
+    secret = new.tls.secret_name if new.tls else ""
+    domain = new.cluster_domain
     if any(bool(old_secret) != bool(secret) for old_secret in mounted):
         change = "enable TLS" if secret else "disable TLS"
         return Conflict(change, "networking.tls", "Pods with and without TLS cannot connect to each other")
@@ -161,7 +164,12 @@ def require_downtime(change: Change, pods: ExistingPods, conflict: Conflict) -> 
 
 def _refusal(conflict: Conflict, pods: ExistingPods, remedy: str = _CONSENT_REMEDY) -> ChangeRefusedError:
     """Return the error for a conflict that the update may not resolve with a downtime."""
-    group = "the servers" if pods.servers else "the instance's Sentinels" if pods.own else "the Sentinels"
+    if pods.servers:
+        group = "the servers"
+    elif pods.own:
+        group = "the instance's Sentinels"
+    else:
+        group = "the Sentinels"
     return ChangeRefusedError(
         f"cannot {conflict.change} while {group} are running",
         where=conflict.where,
@@ -215,7 +223,8 @@ def _fixed_changes(change: Change, published: DesiredState | None) -> Iterator[s
         yield from (volumes.where for volumes in volume_sets(change) if volumes.before != volumes.after)
         if change.old.version != change.new.version:
             yield "version"
-    before, after = published and published.sentinel_config, change.new.sentinels
+    before = published and published.sentinel_config
+    after = change.new.sentinels
     if before and after and before.replicas != after.replicas:
         yield "sentinel.replicas"
 
@@ -225,7 +234,8 @@ def await_issued_certificate(change: Change) -> None:
 
     Raises CertificateNotIssuedError, ChangeRefusedError, SecretMissingError, or API errors.
     """
-    new, tls = change.new, change.new.tls
+    new = change.new
+    tls = change.new.tls
     if tls is None:
         return
     wait_until_issued(new, tls.secret_name, change.engine)

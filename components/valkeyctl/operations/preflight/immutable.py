@@ -70,13 +70,17 @@ def refuse_unsafe(change: Change, live: InstanceStatus | None, *, runs: bool = T
 
     `runs` is whether Pods are running, and so may hold data.
     """
-    old, new, before = change.old, change.as_pause, _as_applied(change, live)
+    old = change.old
+    new = change.as_pause
+    before = _as_applied(change, live)
     was_paused = before is not None and before.paused
     # A pause replaces no running Pod: servers save their data when they stop and load it when they resume. An instance
     # that was never Ready is exempt too; its rollout still needs `allowDataLoss` to discard a copy.
-    if runs and not (was_paused or new.paused) and (live is None or live.formed):
+    involves_pause = was_paused or new.paused
+    was_ready = live is None or live.formed
+    if runs and was_ready and not involves_pause:
         _refuse_lost_copies(old, new)
-    if before is not None and (was_paused or new.paused):
+    if before is not None and involves_pause:
         _refuse_resize_around_pause(before, new, live)
     if was_paused:
         _refuse_discarding_aof(change)
@@ -111,8 +115,10 @@ def refuse_access_change(change: Change) -> None:
     Pulumi changes the Services before the members and Sentinels learn the new addresses. The Sentinels would meanwhile
     fail over a primary that still accepts writes.
     """
-    old, new = change.old, change.new
-    before, after = _monitored_addresses(old), _monitored_addresses(new)
+    old = change.old
+    new = change.new
+    before = _monitored_addresses(old)
+    after = _monitored_addresses(new)
     if not after or old.paused:
         return
     if old.architecture == REPLICA:
@@ -145,11 +151,13 @@ def _monitored_addresses(inputs: PreflightInputs) -> Mapping[str, tuple[object, 
 
 def _refuse_lost_copies(old: PreflightInputs, new: PreflightInputs) -> None:
     """Refuse to replace Pods that hold the only copy of their data in memory, unless `allowDataLoss` is set."""
-    before, after = old.workload_revision, new.workload_revision
+    before = old.workload_revision
+    after = new.workload_revision
     # Persistence that this update enables does not count: a server may be replaced before it has written anything.
     persisted = new.persistent and old.persistent is not False
     has_replica = new.replicas or new.may_add_replica
-    if not before or before == after or persisted or has_replica or new.allow_data_loss:
+    replaces_pods = bool(before) and before != after
+    if not replaces_pods or persisted or has_replica or new.allow_data_loss:
         return
     raise ChangeRefusedError(
         "this change replaces all Pods and would lose all data",
@@ -189,12 +197,14 @@ def _refuse_resize_around_pause(before: PreflightInputs, new: PreflightInputs, l
     if change is None:
         return
     where, description = change
-    was_paused, is_paused = before.paused, new.paused
-    when = (
-        "while the instance is paused"
-        if was_paused and is_paused
-        else f"in the update that {'pauses' if is_paused else 'resumes'} the instance"
-    )
+    was_paused = before.paused
+    is_paused = new.paused
+    if was_paused and is_paused:
+        when = "while the instance is paused"
+    elif is_paused:
+        when = "in the update that pauses the instance"
+    else:
+        when = "in the update that resumes the instance"
     raise ChangeRefusedError(
         f"cannot change {description} {when}",
         where=where,
@@ -256,7 +266,8 @@ def refuse_move(change: Change) -> None:
     The name changes when a program renames the component with an alias. Without an alias, as with a rename in the stack
     config, Pulumi passes no old inputs and this check does not apply.
     """
-    before, after = change.old.namespace, change.new.namespace
+    before = change.old.namespace
+    after = change.new.namespace
     if before and after and before != after:
         raise ChangeRefusedError(
             f"cannot move the instance from namespace {before} to {after}",
@@ -265,7 +276,8 @@ def refuse_move(change: Change) -> None:
             remedy="Revert the change. To move the instance, create a new stack with the other namespace and copy the "
             "data. To discard the data, run `pulumi destroy` first.",
         )
-    before, after = change.old.instance, change.new.instance
+    before = change.old.instance
+    after = change.new.instance
     if before and after and before != after:
         raise ChangeRefusedError(
             f"cannot rename the instance from {before} to {after}",
@@ -289,7 +301,8 @@ def workloads_of_other_kind(new: PreflightInputs) -> dict[ObjectRef, Object]:
 def refuse_workload_kind_change(change: Change) -> None:
     """Reject a change of `workloadType`. Existing workloads count too, because Pulumi's state may have been lost."""
     new = change.new
-    before, after = change.old.workload_kind, new.workload_kind
+    before = change.old.workload_kind
+    after = new.workload_kind
     if change.is_new:
         existing = () if new.unknown else workloads_of_other_kind(new).values()
         before = next((kind_of(item) for item in existing if not terminating(item)), after)
@@ -308,7 +321,8 @@ def refuse_topology_change(change: Change) -> None:
 
     Changes between `replica` and `failover` are allowed, because both use the same data and objects.
     """
-    new, architecture = change.new, change.new.architecture
+    new = change.new
+    architecture = change.new.architecture
     status = new.read_status()
     if status is not None and not status.destroying:
         config_map = new.api.find(desired_state_path(new.namespace, new.instance))
@@ -358,7 +372,8 @@ def refuse_replaced_provider(change: Change) -> None:
     # A provider ID that is unknown in a preview reveals the replacement. After the preview it cannot be detected.
     if "provider_id" not in change.new.unknown or change.new.unknown & {"kubeconfig", "context"}:
         return
-    before, after = _cluster(change.old), _cluster(change.new)
+    before = _cluster(change.old)
+    after = _cluster(change.new)
     if before and after and before != after:
         raise ChangeRefusedError(
             "cannot change the API server address or CA of the program's Kubernetes provider",
@@ -376,7 +391,8 @@ def refuse_kubernetes_cluster_change(change: Change) -> None:
 
     If both connections reach the same API server and find no objects, they were deleted manually, and the check passes.
     """
-    old, new = change.old, change.new
+    old = change.old
+    new = change.new
     if change.is_new or change.found or (previous := api_server_of(old)) == api_server_of(new):
         return
     with suppress(ValkeyctlError):  # If the previous cluster does not respond, assume that the objects still exist.

@@ -38,7 +38,8 @@ def is_lost(new: PreflightInputs) -> bool:
 
 def has_no_data(new: PreflightInputs) -> bool:
     """Return whether no workload, Pod or PVC of the instance exists. Raises KubeError."""
-    api, claims = new.api, new.claims
+    api = new.api
+    claims = new.claims
     pods = api.items(
         path_of("v1", "pods", new.namespace), {"labelSelector": selector(new.instance)}, metadata_only=True
     )

@@ -46,12 +46,15 @@ def check_lower_memory(change: Change) -> None:
 
     Warns if keys will be evicted or the data cannot be measured. Raises ChangeRefusedError if the data does not fit.
     """
-    if (not change.is_new or change.running) and (line := _measure(change)):
+    if change.is_new and not change.running:
+        return
+    if line := _measure(change):
         change.engine.log_planned(line, warn=True)
 
 
 def _measure(change: Change) -> str:
-    old, new = _memory_spec(change.old), _memory_spec(change.as_pause)
+    old = _memory_spec(change.old)
+    new = _memory_spec(change.as_pause)
     if not is_lower(new.limit, old.limit) and not is_lower(new.maxmemory, old.maxmemory):
         return ""
     if change.old.paused:
@@ -71,7 +74,9 @@ def _measure(change: Change) -> str:
     adds_shards = (change.new.shards or 1) > live.spec.shards
     line = evaluate(new, dict(measured.values()), limits, adds_shards=adds_shards)
     silent = [f"s{shard}" for shard in range(live.spec.shards) if shard not in measured]
-    return line or (f"{_NOT_CHECKED}no server of {', '.join(silent)} responds" if silent and not change.is_new else "")
+    if not line and silent and not change.is_new:
+        return f"{_NOT_CHECKED}no server of {', '.join(silent)} responds"
+    return line
 
 
 def _memory_spec(inputs: PreflightInputs) -> MemorySpec:

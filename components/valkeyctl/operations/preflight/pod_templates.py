@@ -57,7 +57,9 @@ def check_pod_templates(change: Change) -> None:
     An unchanged instance is not checked, so that a new admission policy does not block a switchover or a repair.
     Raises PodRejectedError, or ApiUnreachableError.
     """
-    old, new, engine = change.old, change.new, change.engine
+    old = change.old
+    new = change.new
+    engine = change.engine
     before, after = ((one.pod_templates, one.replicas, one.shards, one.paused) for one in (old, new))
     if before == after:
         return
@@ -198,7 +200,8 @@ def find_mutations(change: Change) -> dict[str, Any]:
 
     If the API server rejects a dry run, the previous result for that workload is kept. Raises ApiUnreachableError.
     """
-    new, found = change.new, dict[str, Any]()
+    new = change.new
+    found = dict[str, Any]()
     for kind, pod in _templates(new):
         try:
             found |= _mutations_of(new.api, new.namespace, kind, pod)
@@ -233,9 +236,12 @@ def _mutations_of(api: Api, namespace: str, kind: str, pod: PodTemplate) -> dict
 def _dry_run_workload(api: Api, namespace: str, kind: str, pod: PodTemplate) -> dict[tuple[str, ...], Any]:
     """Return the values of the `mutable_fields` that the API server would store, by path. Raises KubeError."""
     if kind == _CRON_JOB:
-        version, labels, spec = "batch/v1", pod.template["jobTemplate"]["metadata"]["labels"], pod.template
+        version = "batch/v1"
+        labels = pod.template["jobTemplate"]["metadata"]["labels"]
+        spec = pod.template
     else:
-        version, labels = "apps/v1", pod.template["metadata"]["labels"]
+        version = "apps/v1"
+        labels = pod.template["metadata"]["labels"]
         spec = {"selector": {"matchLabels": labels}, "template": pod.template}
     body = {
         "apiVersion": version,

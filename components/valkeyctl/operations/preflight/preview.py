@@ -30,7 +30,9 @@ _TOPOLOGY_CHANGE_EFFECTS = {
 
 def preview(change: Change) -> bool:
     """Log the changes and the pending steps of fully known inputs, and return whether a step is pending."""
-    new, changes, pending = change.new, list[str](), _preview_volumes(change)
+    new = change.new
+    changes = list[str]()
+    pending = _preview_volumes(change)
     is_lost = False
     if new.has_servers:
         changes += describe_changes(change)
@@ -75,7 +77,8 @@ def _describe_user_changes(previous: PreflightInputs, desired: PreflightInputs) 
     """Yield a line for each user that is added, changed or removed. The records contain no password and no hash."""
     before, after = ({user.name: user for user in inputs.users} for inputs in (previous, desired))
     for name in sorted(before.keys() | after.keys()):
-        old, new = before.get(name), after.get(name)
+        old = before.get(name)
+        new = after.get(name)
         if new is None:
             yield f"remove user {name}, and close its connections"
         elif old is None:
@@ -109,7 +112,8 @@ def _describe_user_change(old: UserSpec, new: UserSpec) -> Iterator[str]:
 
 
 def _describe_topology_change(old: PreflightInputs, new: PreflightInputs) -> str:
-    before, after = old.architecture, new.architecture
+    before = old.architecture
+    after = new.architecture
     if effect := _TOPOLOGY_CHANGE_EFFECTS.get((before, after)):
         return f"change the architecture from `{before}` to `{after}`, keeping the data, volumes and Services: {effect}"
     return ""
@@ -117,7 +121,8 @@ def _describe_topology_change(old: PreflightInputs, new: PreflightInputs) -> str
 
 def _describe_version_change(old: PreflightInputs, new: PreflightInputs) -> str:
     """Describe a version change if both versions are known. See also `nodes_blocking_downgrade`."""
-    before, after = minor_version_tuple(old.version), minor_version_tuple(new.version)
+    before = minor_version_tuple(old.version)
+    after = minor_version_tuple(new.version)
     if before is None or after is None or old.version == new.version:
         return ""
     if after <= before:

@@ -39,7 +39,8 @@ def refuse_growth_beyond_quota(change: Change) -> None:
     replaces_volumes = any(plan.holds_data and plan.replaced for plan in plan_volumes(change))
     if change.old.workload_revision == new.workload_revision and not replaces_volumes:
         return
-    pods, claims = new.discovery.pods(), read_claims(new.api, new.namespace) if replaces_volumes else {}
+    pods = new.discovery.pods()
+    claims = read_claims(new.api, new.namespace) if replaces_volumes else {}
     sizes = {name: claim.size for name, claim in claims.items()}
     members = [_usage(pod["spec"], sizes.get(claim_name(pod["metadata"]["name"]), "")) for pod in pods]
     wanted = _usage(new.pod_templates[0].template["spec"], new.storage.size if replaces_volumes else "")

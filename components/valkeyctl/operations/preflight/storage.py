@@ -49,7 +49,8 @@ class VolumeSet(NamedTuple):
 
 def volume_sets(change: Change) -> tuple[VolumeSet, VolumeSet]:
     """Return the volumes of the servers and those of the Sentinels."""
-    old, new = change.old, change.new
+    old = change.old
+    new = change.new
     return (
         VolumeSet("persistence", for_sentinels=False, before=old.storage, after=new.storage),
         VolumeSet("sentinel.persistence", for_sentinels=True, before=old.sentinel_storage, after=new.sentinel_storage),
@@ -68,7 +69,8 @@ def _to_resize(claims: Sequence[Claim], before: Storage, after: Storage) -> list
 
     Kubernetes allows a request to be lowered after a failed expansion.
     """
-    old, new = quantity(before.size), quantity(after.size)
+    old = quantity(before.size)
+    new = quantity(after.size)
     return [claim for claim in claims if quantity(claim.size) < new or new < quantity(claim.size) <= old]
 
 
@@ -143,11 +145,13 @@ def refuse_mismatch_with_existing(change: Change) -> None:
     if not change.is_new:
         return
     # Ignore terminating objects, such as after a recent destroy: `create` waits until they are gone.
-    new, existing_objects = change.new, [key for key, item in change.found.items() if not terminating(item)]
+    new = change.new
+    existing_objects = [key for key, item in change.found.items() if not terminating(item)]
     api = new.api
     outdated: list[str] = []
     for where, for_sentinels, _, after in volume_sets(change):
-        desired, used_by = after if after and after.size else None, "the Sentinels" if for_sentinels else "the servers"
+        desired = after if after and after.size else None
+        used_by = "the Sentinels" if for_sentinels else "the servers"
         for path in _paths(new, existing_objects, _SET, for_sentinels=for_sentinels):
             templates = api.get(path)["spec"].get("volumeClaimTemplates")
             if bool(templates) != bool(desired):
@@ -185,12 +189,14 @@ def refuse_without_last_primaries(new: PreflightInputs, last: Mapping[str, str])
     that is not desired, so an older copy would become primary, or none could be elected. Shards that still have a
     StatefulSet are exempt, because a switchover precedes their scale-in. Raises ChangeRefusedError or KubeError.
     """
-    api, replicas = new.api, new.replicas
+    api = new.api
+    replicas = new.replicas
     for pod in last.values():
         member = member_of_host(new.instance, pod)
         if member is None or member.ordinal <= replicas:
             continue
-        claim, workload = f"data-{pod}", workload_name(new.instance, member.shard)
+        claim = f"data-{pod}"
+        workload = workload_name(new.instance, member.shard)
         if api.find(path_of("apps/v1", "statefulsets", new.namespace, workload)) is not None:
             continue
         if api.find(kind_path("v1", _CLAIM, new.namespace, claim)) is None:
@@ -273,11 +279,13 @@ def warn_of_missing_classes(change: Change) -> None:
     This is only a warning: PersistentVolumes may have been created by hand with a class name that has no StorageClass,
     or the same program may create the class later.
     """
-    needed = {
-        where: after.storage_class or ""
-        for where, _, before, after in volume_sets(change)
-        if after and after.size and not (before and before.size and before.storage_class == after.storage_class)
-    }
+    needed: dict[str, str] = {}
+    for where, _, before, after in volume_sets(change):
+        if not after or not after.size:
+            continue
+        is_in_use = before and before.size and before.storage_class == after.storage_class
+        if not is_in_use:
+            needed[where] = after.storage_class or ""
     if not needed:
         return
     try:

@@ -20,7 +20,8 @@ def temporary_replicas(change: Change) -> list[Member]:
 
     Raises ChangeRefusedError if one would start on a retained PVC.
     """
-    old, new = change.old, change.new
+    old = change.old
+    new = change.new
     if not new.may_add_replica:
         return []
     status = new.read_status()

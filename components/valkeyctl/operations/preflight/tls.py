@@ -52,8 +52,10 @@ def check_certificates(change: Change, tls: TlsInputs) -> None:
 
     In `check`, a missing Secret is only a warning. Raises ChangeRefusedError, SecretMissingError or another KubeError.
     """
-    new, engine = change.new, change.engine
-    secret, domain = tls.secret_name, tls.cluster_domain
+    new = change.new
+    engine = change.engine
+    secret = tls.secret_name
+    domain = tls.cluster_domain
     members, services = (
         [service_host(name, new.namespace, domain) for name in names] for names in (tls.members, tls.services)
     )
@@ -123,7 +125,9 @@ def wait_until_issued(new: PreflightInputs, name: str, engine: Engine) -> None:
     A failed attempt ends the wait, because cert-manager retries it only after an hour. Raises
     CertificateNotIssuedError, ReconcileInterruptedError or KubeError.
     """
-    api, failed, cause = new.retrying_api, False, ""
+    api = new.retrying_api
+    failed = False
+    cause = ""
     poll = Poll(f"Certificate {name}", new.timeout_s, _POLL_INTERVAL_S, engine)
     for _ in poll:
         certificate = api.get(path_of(CERT_MANAGER_API, "certificates", new.namespace, name))
@@ -176,10 +180,12 @@ def refuse_issuer_change(change: Change) -> None:
 
     cert-manager would overwrite the Secret before the new CA could be checked. Also raises KubeError.
     """
-    new, tls = change.new, change.new.tls
+    new = change.new
+    tls = change.new.tls
     if not (tls and tls.issuer and tls.secret_name in map(mounted_certificates, change.running)):
         return
-    name, issuer = tls.secret_name, tls.issuer
+    name = tls.secret_name
+    issuer = tls.issuer
     certificate = new.api.find(path_of(CERT_MANAGER_API, "certificates", new.namespace, name))
     if certificate is None:
         return

@@ -117,28 +117,34 @@ def _plan_spec_changes(change: Change) -> list[VolumePlan]:
         same_class = before.storage_class == after.storage_class
         if before.size and after.size and same_class and resizes_in_place(new, claims, before, after, where):
             continue
-        storage_class = after.storage_class or (None if same_class or not after.size else _default_class(new, after))
-        outdated = [
-            claim
-            for claim in claims
-            if not after.size
-            # A PVC that its member has left has stale data.
-            or (claim.outdated and not pods.get(claim.name))
-            or quantity(claim.size) != quantity(after.size)
-            or (storage_class is not None and claim.storage_class != storage_class)
-        ]
+        storage_class = after.storage_class or None
+        if storage_class is None and after.size and not same_class:
+            storage_class = _default_class(new, after)
+        outdated = [claim for claim in claims if _is_outdated(claim, after.size, storage_class, pods)]
         plans.append(VolumePlan(where, new.has_servers and not for_sentinels, before, after, claims, outdated, pods))
     return plans
+
+
+def _is_outdated(claim: Claim, size: str | None, storage_class: str | None, pods: dict[str, bool]) -> bool:
+    """Return whether a PVC must be replaced or removed. A `storage_class` of None matches any class."""
+    if not size:
+        return True
+    if claim.outdated and not pods.get(claim.name):
+        return True  # A PVC that its member has left has stale data.
+    has_other_class = storage_class is not None and claim.storage_class != storage_class
+    return quantity(claim.size) != quantity(size) or has_other_class
 
 
 def _read_group(change: Change, *, for_sentinels: bool) -> tuple[list[Claim], dict[str, bool]]:
     """Return `VolumePlan.claims` and `VolumePlan.pods` of the servers or the Sentinels."""
     new = change.new
     in_use = deleted_claim_names(change)
-    api, name = new.api, sentinel_set_name(new.instance) if for_sentinels else new.instance
+    api = new.api
+    name = sentinel_set_name(new.instance) if for_sentinels else new.instance
     discovery: PodDiscovery[Any] = SentinelDiscovery(api, new.namespace, name)
     if new.has_servers and not for_sentinels:
-        discovery, name = MemberDiscovery(api, new.namespace, name), rf"{name}-s\d+"
+        discovery = MemberDiscovery(api, new.namespace, name)
+        name = rf"{name}-s\d+"
     claims = [
         claim
         for claim in read_claims(api, new.namespace).values()
@@ -161,7 +167,8 @@ def refuse_unsafe_plans(change: Change) -> None:
     new = change.as_pause
     plans = [plan for plan in plan_volumes(change) if not plan.is_repair]
     is_unfinished = new.has_servers and new.paused and not all(map(has_claim, change.running))
-    if is_unfinished or (plans and (change.old.paused or new.paused or _is_paused(new))):
+    involves_pause = change.old.paused or new.paused
+    if is_unfinished or (plans and (involves_pause or _is_paused(new))):
         raise ChangeRefusedError(
             "cannot change the volumes of an instance that is paused, or in the update that pauses or resumes it",
             where="persistence",

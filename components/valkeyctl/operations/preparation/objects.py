@@ -49,7 +49,8 @@ def update_added_metadata(change: Change) -> None:
     This precedes all other writes, which a new admission policy may reject until then. That includes Pulumi's objects,
     because its provider patches their field managers before it applies a change.
     """
-    old, new = change.old, change.new
+    old = change.old
+    new = change.new
     if old.added_metadata != new.added_metadata:
         api = new.retrying_api
         replace_added_metadata(api, new.namespace, change.found, new.owners, old.added_metadata)
@@ -82,7 +83,8 @@ def ensure_shared_objects(change: Change) -> None:
     filled, its first Pods start with clients locked out.
     """
     new = change.new
-    api, architecture = new.retrying_api, new.architecture
+    api = new.retrying_api
+    architecture = new.architecture
     status_missing = read_status(api, new.namespace, new.instance) is None
     retained = read_retained_state(api, new.namespace, [claim.name for claim in new.claims]) if status_missing else None
     initial = ORIGINAL_STATUS if status_missing and has_no_data(new) else retained

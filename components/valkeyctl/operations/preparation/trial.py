@@ -52,7 +52,8 @@ def run_trials(change: Change) -> None:
 
     Raises ChangeRefusedError if one cannot start within `timeoutSeconds`. Only warns if Jobs are not allowed.
     """
-    new, plans = change.new, plan_volumes(change)
+    new = change.new
+    plans = plan_volumes(change)
     replicas = temporary_replicas(change)
     volumes = [plan for plan in plans if plan.provisions and not (plan.holds_data and replicas)]
     if not replicas and not volumes:
@@ -119,7 +120,8 @@ def _replica_pod(spec: Object, shard: int, storage: Storage, added: AddedMetadat
 
 
 def _run_at_once(trials: Sequence[_Trial], new: PreflightInputs, engine: Engine) -> None:
-    api, ttl_s = new.retrying_api, int(new.timeout_s + _CLEANUP_TIMEOUT_S)
+    api = new.retrying_api
+    ttl_s = int(new.timeout_s + _CLEANUP_TIMEOUT_S)
     jobs: list[Object] = []
     try:
         with ExitStack() as stack:
@@ -137,7 +139,8 @@ def _run_at_once(trials: Sequence[_Trial], new: PreflightInputs, engine: Engine)
 
 
 def _await_start(api: Api, job: Object, trial: _Trial, new: PreflightInputs, poll: Poll) -> None:
-    started_at, cause = time.monotonic(), ""
+    started_at = time.monotonic()
+    cause = ""
     for _, found in follow_job(api, job, poll, is_temporary=True):
         if found is None:
             cause = creation_error(api, new.namespace, "Job", job["metadata"]["name"])

@@ -69,7 +69,9 @@ class Canary:
         candidates = [pod for pod in self.discovery.pods() if pod["metadata"]["uid"] in updated]
         if (canary := max(candidates, key=_stable_s, default=None)) is None:
             return "waiting for a Pod with the new code"
-        name, stable_s, required_s = canary["metadata"]["name"], _stable_s(canary), _required_s(canary)
+        name = canary["metadata"]["name"]
+        stable_s = _stable_s(canary)
+        required_s = _required_s(canary)
         if stable_s >= required_s:
             return ""
         for pod in candidates:
@@ -79,9 +81,11 @@ class Canary:
 
     def _refuse_restarts(self, pod: Object) -> None:
         metadata = pod["metadata"]
-        name, kubectl = metadata["name"], f"kubectl -n {self.discovery.namespace}"
+        name = metadata["name"]
+        kubectl = f"kubectl -n {self.discovery.namespace}"
         for status in _core(pod["status"], "initContainerStatuses", "containerStatuses"):
-            container, count = status["name"], status["restartCount"]
+            container = status["name"]
+            count = status["restartCount"]
             if count > self._first_restart_counts.setdefault((metadata["uid"], container), count):
                 raise BlockedError(
                     f"the rollout stopped at Pod {name}, which has the new code",

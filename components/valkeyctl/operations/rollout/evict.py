@@ -153,7 +153,9 @@ class PodReplacer:
     _resumed: Sequence[str] = ()
 
     def __post_init__(self) -> None:
-        self.api, self.ref, self.discovery = self.session.api, self.session.ref, self.session.discovery
+        self.api = self.session.api
+        self.ref = self.session.ref
+        self.discovery = self.session.discovery
         self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance, self.operation)
         self._dns = DnsExpiry(self.reporter.deadline)
         desired = self.session.desired
@@ -291,9 +293,9 @@ class PodReplacer:
         def may_bypass(reason: str) -> bool:
             if not is_first and is_refused_by(reason, self.ref.instance, or_shard=False):
                 return self._is_shard_undisturbed(pod)
-            return is_refused_by(reason, self.ref.instance) and (
-                not pod.ready or has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
-            )
+            if not is_refused_by(reason, self.ref.instance):
+                return False
+            return not pod.ready or has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
 
         if not step.not_running and self._evictor.is_backing_off(pod):
             return False
@@ -310,7 +312,8 @@ class PodReplacer:
                 if found is None or terminating(found):
                     return False
                 current = pod_state_of(other.member, found, workload=None)
-                if current.uid != other.uid or not current.server_running or (other.ready and not current.ready):
+                became_unready = other.ready and not current.ready
+                if current.uid != other.uid or not current.server_running or became_unready:
                     return False
         return True
 

@@ -103,7 +103,8 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
         replacer = self._replacer
-        instance, pods = self._observed(spec, view), rollout_pods(replacer.pods)
+        instance = self._observed(spec, view)
+        pods = rollout_pods(replacer.pods)
         step = plan_rollout(instance, pods, self._options)
         if isinstance(step, SwitchPrimaries) and replacer.pending_dns(_members(step.primaries)):
             step = plan_meanwhile(instance, pods, self._options) or step
@@ -288,7 +289,8 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         Repeats up to `_PLACEMENT_ATTEMPTS` times, because a Pod may be rescheduled in the meantime. Any remaining
         imbalance is left to the next update.
         """
-        session, replacer = self._session, self._replacer
+        session = self._session
+        replacer = self._replacer
         is_new = not session.spec.formed
         for _ in range(_PLACEMENT_ATTEMPTS):
             if session.desired.spread_primaries or session.desired.protects_majority or is_new:
@@ -345,7 +347,8 @@ def with_placed_primaries(
     If spreading is enabled and RBAC forbids reading Nodes, `operation` receives a notice. Raises KubeError.
     """
     desired = session.desired
-    axes = desired.spread_primaries or (("zone", "node") if is_new else ())
+    default_axes = ("zone", "node") if is_new else ()
+    axes = desired.spread_primaries or default_axes
     if not axes:
         if is_update and desired.protects_majority:
             return with_protected_majority(session.spec, view, placement_of(session.api, pods))

@@ -216,5 +216,7 @@ class ExtraPods:
 
 def _has_started(pod: PodState) -> bool:
     """Return whether the wait for this Pod is over. The rollout replaces one that remains from an earlier template."""
+    if pod.terminating:
+        return False
     has_run = not pod.awaits_startup_probe or age_s(pod.started_at) >= _HELD_START_S
-    return not pod.terminating and (pod.outdated or (pod.started and has_run))
+    return pod.outdated or (pod.started and has_run)

@@ -214,7 +214,8 @@ class ObservedCluster:
 
     def switchover_candidate(self, shard: int) -> Member | None:
         """Return the best replica for which `CLUSTER FAILOVER` can succeed now."""
-        primary, desired = self._primaries[shard], self.shards[shard].desired_primary
+        primary = self._primaries[shard]
+        desired = self.shards[shard].desired_primary
         eligible = [
             node
             for node in self._shards[shard].nodes

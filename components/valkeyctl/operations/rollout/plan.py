@@ -182,7 +182,8 @@ def _next_batch(
     Prefers shards whose primaries are on different Kubernetes nodes, and then in different zones. That spreads the load
     of the full synchronizations, and limits the shards that one failure can hit while they lack a replica.
     """
-    per_node, per_zone = Counter[str](), Counter[str]()
+    per_node = Counter[str]()
+    per_zone = Counter[str]()
 
     def location(entry: _OutdatedShard) -> tuple[str, str]:
         pod = pods.get(entry.shard.primary) if entry.shard.primary is not None else None
@@ -232,7 +233,8 @@ def _replaceable_unhealthy(
         if member not in pods or not is_replaceable(pods[member], pods):
             return ()  # Includes members being removed, which are not part of the rollout.
         shard = instance.shards[member.shard]
-        if not (shard.takes_no_writes if shard.primary is None else shard.primary not in unhealthy):
+        is_safe = shard.takes_no_writes if shard.primary is None else shard.primary not in unhealthy
+        if not is_safe:
             return ()
     # Replace the highest ordinal first, as for healthy replicas.
     highest_by_shard = {member.shard: member for member in sorted(unhealthy)}
@@ -331,7 +333,8 @@ def preview_rollout(
             order = _describe_order(instance, shard, members)
         lines.append(f"replace Pods{scope}: {', then '.join(order)}")
     for shard in instance.shards.values():
-        primary, desired = shard.primary, shard.desired_primary
+        primary = shard.primary
+        desired = shard.desired_primary
         if primary is not None and primary not in outdated and desired is not None and desired != primary.ordinal:
             lines.append(describe_switchover(primary, Member(shard.index, desired)))
     return tuple(lines)
@@ -361,7 +364,8 @@ def _describe_only_member(
 
 def _describe_order(instance: ObservedInstance, shard: ObservedShard, outdated: Sequence[Member]) -> Iterator[str]:
     """Yield a shard's steps: the replicas, the switchover, the old primary, and any switch back to it."""
-    primary, desired = shard.primary, shard.desired_primary
+    primary = shard.primary
+    desired = shard.desired_primary
     yield from (str(member) for member in outdated if member != primary)
     if primary is None or primary not in outdated:
         return

@@ -60,8 +60,11 @@ class SentinelAuthCheck:
 
         `reference` locates the operator's credentials, as `{"user": ..., "secretName": ..., "key": ...}`.
         """
-        api, namespace, name = discovery.api, discovery.namespace, discovery.set_name
-        self._discovery, self._transport = discovery, transport
+        api = discovery.api
+        namespace = discovery.namespace
+        name = discovery.set_name
+        self._discovery = discovery
+        self._transport = transport
         others = {DEFAULT: {"secretName": name, "key": PASSWORD_KEY}, SENTINEL: system_credentials(name, SENTINEL)}
         self._hashes = {
             user: password_hash((read_credentials(api, namespace, other, "sentinel").password or "").encode())
@@ -90,7 +93,8 @@ class SentinelAuthCheck:
         """
         if SENTINEL not in self._hashes:
             return []
-        api, namespace = self._discovery.api, self._discovery.namespace
+        api = self._discovery.api
+        namespace = self._discovery.namespace
         servers = servers_using(api, namespace, self._discovery.set_name)
         wanted = (SENTINEL, self._hashes[SENTINEL])
         return sorted(
@@ -150,7 +154,8 @@ def sentinel_set_of(props: Props, operation: Operation = SILENT) -> SentinelSet:
     api = kube_client(ref, retry_s=API_RETRY_S)
     discovery = SentinelDiscovery(api, ref.namespace, str(props["set_name"]), int(props.get("port") or SENTINEL_PORT))
     storage = decode(Storage, props["volumes"]) if props.get("volumes") else None
-    replicas, timeout_s = int(props["replicas"]), float(props.get("timeout_s") or 600)
+    replicas = int(props["replicas"])
+    timeout_s = float(props.get("timeout_s") or 600)
     return SentinelSet(ref, discovery, replicas, timeout_s, VolumeReplacer(discovery, storage, operation))
 
 
@@ -222,7 +227,8 @@ class _SentinelRollout:
     _ignored_names: frozenset[str] = frozenset()
 
     def run(self) -> None:
-        canary, dns = Canary(self.sentinels.discovery, self.deadline), DnsExpiry(self.deadline)
+        canary = Canary(self.sentinels.discovery, self.deadline)
+        dns = DnsExpiry(self.deadline)
         # `_report_wait` enforces the deadline, because its error names the reason.
         for _ in Poll("the Sentinel rollout", float("inf"), _POLL_S):
             self.engine.check_interrupted()
@@ -256,7 +262,8 @@ class _SentinelRollout:
 
     def _update_ignored_names(self, reports: Mapping[Member, Monitored]) -> None:
         """Ignore the names that have had a problem for `UNHEALTHY_NAME_TIMEOUT_S` seconds, and warn once for each."""
-        now, problems = time.monotonic(), unhealthy_names(reports)
+        now = time.monotonic()
+        problems = unhealthy_names(reports)
         self._unhealthy_since = {name: self._unhealthy_since.get(name, now) for name in problems}
         expired = {name for name, since in self._unhealthy_since.items() if now - since >= UNHEALTHY_NAME_TIMEOUT_S}
         for name in sorted(expired - self._ignored_names):

@@ -94,7 +94,8 @@ class VolumeReplacer:
         self._set_templates(pods)
         if not self._deleted:
             return
-        api, namespace = self.discovery.api, self.discovery.namespace
+        api = self.discovery.api
+        namespace = self.discovery.namespace
         claims = read_claims(api, namespace)
         for name, old in list(self._deleted.items()):
             kept = {key: value for key, value in old.annotations.items() if key.startswith(_OWN_ANNOTATIONS)}
@@ -128,7 +129,8 @@ class VolumeReplacer:
         The new Pod is then outdated too, as it is if the process is killed before this call.
         """
         claim = self._outdated_claim(pod)
-        if claim is not None and not claim.pending and not (may_hold_data and pod.has_claim):
+        may_be_needed = may_hold_data and pod.has_claim
+        if claim is not None and not claim.pending and not may_be_needed:
             self._delete(claim)
 
     def _delete(self, claim: Claim) -> None:

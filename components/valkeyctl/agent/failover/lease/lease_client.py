@@ -212,7 +212,8 @@ class LeaseClient:
         api = self._connected()
         if api is None:
             return
-        sent_at = self.tried_at = self._now()
+        sent_at = self._now()
+        self.tried_at = sent_at
         if write.is_renewal:
             counters.LEASE_RENEWALS.inc()
         try:
