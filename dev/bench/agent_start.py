@@ -96,9 +96,10 @@ class BundlePod(Pod):
 def build_bundle(tree: Path, file: Path) -> Path:
     """Write the agent bundle of the source tree `tree` to `file`, and return `file`."""
     # Release 0.3 has its packages at the top.
-    env = {**os.environ, "PYTHONPATH": isolated_python_path(tree / "components", tree)}
+    root = tree / "components" if (tree / "components").exists() else tree
+    env = {**os.environ, "PYTHONPATH": isolated_python_path()}
     file.parent.mkdir(exist_ok=True)
-    file.write_bytes(subprocess.check_output([sys.executable, "-c", PRINT_BUNDLE], cwd=tree, env=env))
+    file.write_bytes(subprocess.check_output([sys.executable, "-c", PRINT_BUNDLE], cwd=root, env=env))
     # A real agent reads no kubeconfig, so it does not pay for PyYAML. The fake API server's kubeconfig is JSON.
     with zipfile.ZipFile(file, "a") as archive:
         archive.writestr("yaml.py", "from json import loads as safe_load")
