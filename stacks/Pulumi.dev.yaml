@@ -2,7 +2,7 @@
 # A stack for your own Kubernetes cluster: `pulumi stack init dev && pulumi up`.
 # It uses the current kubeconfig context unless you pin one:
 #   pulumi config set --stack dev --path valkey:kubernetes.context my-context
-# CI checks this stack against policies/profiles/dev.json.
+# `make policy STACK=dev` and the workflows in examples/ci check this stack against policies/profiles/dev.json.
 config:
   valkey:kubernetes:
     namespace: valkey-dev

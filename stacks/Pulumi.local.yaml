@@ -1,5 +1,6 @@
 # yaml-language-server: $schema=../docs/reference/stack-config.schema.json
-# The stack that `make up` deploys to the local Kubernetes cluster.
+# The stack that `make up` deploys to the local Kubernetes cluster. With CONTEXT=<name>, `valkey-local` is an alias
+# of that context, so leave it unchanged.
 # The salt is for the empty passphrase, so that `pulumi stack init` leaves this file unchanged. The stack has no secrets.
 encryptionsalt: v1:B2wpjTeAIyo=:v1:LZMEzYV+0ooExwO2:77ANt6j1LpfLPz4HDV5KBZy2RBbXvg==
 config:

@@ -2,7 +2,8 @@
 # Before the first `pulumi up`:
 # 1. Pin the Kubernetes context.
 #      pulumi config set --stack prod --path valkey:kubernetes.context my-prod
-# 2. Set `storageClassName`, which cannot be changed later, and list it under `classes` in policies/profiles/prod.json.
+# 2. Set `storageClassName`, and list it under `classes` in policies/profiles/prod.json. To change it later, see
+#    docs/how-to/change-volumes.md.
 #      kubectl get storageclasses
 # 3. Replace the image digests. They are placeholders that cannot be pulled.
 #      docker buildx imagetools inspect valkey/valkey:9.1.5 --format '{{.Manifest.Digest}}'
@@ -12,7 +13,7 @@
 # 4. Create a TLS Secret for each instance, or let cert-manager do it with `issuerRef`; see docs/how-to/enable-tls.md.
 # 5. List the namespaces or Pods of your applications under `networking.policy.clients`.
 # 6. Set the bucket for `backup`, and create the Secret with its access key; see docs/how-to/back-up.md.
-# CI checks this stack against policies/profiles/prod.json.
+# `make policy STACK=prod` and the workflows in examples/ci check this stack against policies/profiles/prod.json.
 config:
   valkey:kubernetes:
     namespace: valkey-prod

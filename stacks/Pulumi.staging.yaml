@@ -2,7 +2,7 @@
 # A smaller version of production. Before the first `pulumi up`, pin the Kubernetes context:
 #   pulumi config set --stack staging --path valkey:kubernetes.context my-staging
 # Also create a TLS Secret for each instance (see docs/how-to/enable-tls.md), and list your applications under `clients`.
-# CI checks this stack against policies/profiles/staging.json.
+# `make policy STACK=staging` and the workflows in examples/ci check this stack against policies/profiles/staging.json.
 config:
   valkey:kubernetes:
     namespace: valkey-staging

@@ -12,7 +12,11 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from valkeyctl.version import VERSION
+
 RESULTS = Path(__file__).parent / "results"
+CURRENT_RELEASE = VERSION.partition(".dev")[0]
+"""The release that the working tree is, or will become."""
 
 
 def argument_parser(benchmark: str, description: str | None) -> argparse.ArgumentParser:
@@ -54,6 +58,7 @@ def save(benchmark: str, samples: Sequence[Any], **extra: object) -> None:
     """Overwrite `results/<benchmark>.json` with the samples (dataclasses) and the conditions of the run."""
     result = {
         "date": time.strftime("%Y-%m-%d"),
+        "release": CURRENT_RELEASE,
         "revision": _revision(),
         "arguments": sys.argv[1:],
         "machine": {

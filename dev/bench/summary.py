@@ -1,4 +1,4 @@
-"""Regenerate the tables of docs/performance.md and its chart from the saved results.
+"""Regenerate the chart and the tables of docs/performance.md, and the tables of this release's test record.
 
 Run `python -m dev.bench.summary` after a benchmark with `--keep`. The text around the tables is written by hand.
 """
@@ -7,7 +7,7 @@ Run `python -m dev.bench.summary` after a benchmark with `--keep`. The text arou
 import json
 import re
 import statistics
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
@@ -15,17 +15,20 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
-from dev.bench.record import RESULTS
+from dev.bench.record import CURRENT_RELEASE, RESULTS
 from dev.bench.table import Row
 
 PAGE = Path(__file__).parents[2] / "docs" / "performance.md"
 CHART = PAGE.with_suffix(".svg")
-FASTER_COLOR, SLOWER_COLOR = "#2b7bba", "#d9730d"
+RECORD = PAGE.parent / "releases" / f"{CURRENT_RELEASE}.md"
+FASTER_COLOR = "#2b7bba"
+SLOWER_COLOR = "#d9730d"
+NO_ROWS = "None is recorded for this release.\n"
 
 
 @dataclass(frozen=True)
 class Comparison:
-    """A row of a benchmark that the page shows, with descriptions of the operation and of its baseline."""
+    """A row of a benchmark with descriptions of the operation and of its baseline."""
 
     benchmark: str
     row: str
@@ -33,40 +36,70 @@ class Comparison:
     baseline: str
 
 
-_SCRIPT, _BARE = "kubectl and valkey-cli", "Bare Pulumi program"
-COMPARISONS = (
+_SCRIPT = "kubectl and valkey-cli"
+_BARE = "Bare Pulumi program"
+_UNLIMITED = "Ample memory"
+#: The comparisons in the chart and in its table.
+OPERATIONS = (
     Comparison("up", "3x1: first up", "Deploy 3×1", _SCRIPT),
-    Comparison("up", "6x1: first up", "Deploy 6×1", _SCRIPT),
     Comparison("replication", "replica, create: time", "Deploy the replica topology", _SCRIPT),
-    Comparison("replication", "failover, create: time", "Deploy the failover topology", _SCRIPT),
-    Comparison("cluster_create", "9.1: 32x1", "Form 32×1 from running servers", "valkey-cli"),
-    Comparison("slot_migration", "8.1: migrate", "Migrate 4,096 slots key by key, Valkey 8.1", "valkey-cli"),
     Comparison("cluster_operations", "scale-out: time", "Scale out from 3 to 4 shards", _SCRIPT),
     Comparison("cluster_operations", "scale-in: time", "Scale in from 4 to 3 shards", _SCRIPT),
     Comparison("cluster_operations", "rollout: time", "Rolling update of 3×1", _SCRIPT),
-    Comparison("rollout", "parallel rollout: time", "Rolling update of 12×1 in batches of 3", "One shard at a time"),
-    Comparison("revisions", "switchover against no-op up", "Switchover, whole command", "An update without changes"),
     Comparison("cluster_operations", "scale-out: write gap", "Write gap in a scale-out", _SCRIPT),
+    Comparison("agent", "kill a primary: write gap", "Write gap after a crash in a cluster", "Valkey without agents"),
+    Comparison("standby", "switchover: write gap", "Write gap in a switchover between sites", "A `REPLICAOF` script"),
+    Comparison("backup", "backup", "Back up 1 GB", "`valkey-cli --rdb`"),
+    Comparison("backup", "restore", "Restore 1 GB", "`valkey-cli --pipe`"),
+    Comparison("pulumi_overhead", "preview 3x2", "Preview 3×2", _BARE),
+    Comparison("pulumi_overhead", "preview 128x2", "Preview 128×2", _BARE),
+    Comparison("pulumi_overhead", "no-op up 3x1", "Update 3×1 without changes", _BARE),
+)
+BATCHES = (
+    Comparison("rollout", "parallel rollout: time", "Rolling update of 12×1 in batches of 3", "One shard at a time"),
+)
+MEMORY = (
+    Comparison("memory", "SET without a child", "Time per `SET`", _UNLIMITED),
+    Comparison("memory", "GET without a child", "Time per `GET`", _UNLIMITED),
+    Comparison("memory", "SET in a full sync", "Time per `SET` in a full sync", _UNLIMITED),
+    Comparison("memory", "full sync: write gap", "Write gap in a full sync", _UNLIMITED),
+)
+#: The comparisons that only the test record shows.
+DETAILS = (
+    Comparison("up", "6x1: first up", "Deploy 6×1", _SCRIPT),
+    Comparison("replication", "failover, create: time", "Deploy the failover topology", _SCRIPT),
+    Comparison("cluster_create", "9.1: 32x1", "Form 32×1 from running servers", "valkey-cli"),
+    Comparison("slot_migration", "8.1: migrate", "Migrate 4,096 slots key by key, Valkey 8.1", "valkey-cli"),
+    Comparison("revisions", "switchover against no-op up", "Switchover, whole command", "An update without changes"),
     Comparison("cluster_operations", "scale-in: write gap", "Write gap in a scale-in", _SCRIPT),
     Comparison("cluster_operations", "rollout: write gap", "Write gap in a rolling update", _SCRIPT),
     Comparison("cluster_operations", "switchover: write gap", "Write gap in a switchover", "`CLUSTER FAILOVER`"),
     Comparison("agent", "delete a primary's Pod: write gap", "Write gap in a Pod deletion", "`CLUSTER FAILOVER`"),
-    Comparison("agent", "kill a primary: write gap", "Write gap after a server crash", "Valkey without agents"),
     Comparison("replication", "failover, kill: write gap", "Write gap in a Sentinel failover", "A Sentinel client"),
     Comparison("standby", "median lag", "Median lag of a standby under load", "Plain `REPLICAOF`"),
     Comparison("standby", "99th percentile of the lag", "99th percentile of that lag", "Plain `REPLICAOF`"),
-    Comparison("standby", "switchover: write gap", "Write gap in a switchover between sites", "A `REPLICAOF` script"),
-    Comparison("backup", "backup", "Back up 1 GB", "`valkey-cli --rdb`"),
-    Comparison("backup", "restore", "Restore 1 GB", "`valkey-cli --pipe`"),
     Comparison("backup", "import from a server", "Import 1 GB from a server", "`valkey-cli --pipe`"),
     Comparison("policy", "preview", "Preview 16×2 with the policy pack", "Without the pack"),
-    Comparison("pulumi_overhead", "preview 3x2", "Preview 3×2", _BARE),
     Comparison("pulumi_overhead", "preview 32x2", "Preview 32×2", _BARE),
-    Comparison("pulumi_overhead", "preview 128x2", "Preview 128×2", _BARE),
-    Comparison("pulumi_overhead", "no-op up 3x1", "Update 3×1 without changes", _BARE),
     Comparison("pulumi_overhead", "no-op up 12x1", "Update 12×1 without changes", _BARE),
     Comparison("pulumi_overhead", "destroy 3x1", "Destroy 3×1", _BARE),
 )
+#: The benchmark, the row and the description of each cost of an agent.
+AGENT_COSTS = (
+    ("agent", "idle agent: memory", "Memory when idle (PSS)"),
+    ("agent", "idle agent: CPU", "Share of a core when idle"),
+    ("agent_start", "CPU time until the server may start", "CPU time until the server may start"),
+)
+SIMULATED_SHAPES = ("8x5", "32x5", "128x5")
+#: Descriptions of rows of the benchmark `large_cluster`, which has each row once per shape.
+SIMULATED_METRICS = {
+    "reconcile pass, scale-in": "CPU time to observe the cluster and plan a scale-in",
+    "valkeyctl status": "CPU time of `valkeyctl status`",
+    "rollout: API requests of all agents": "API requests of all agents at the peak of a rolling update",
+    "leading agent: API requests per repair": "API requests for one repair",
+    "idle agent: memory": "Memory of an idle agent",
+    "leading agent: peak memory": "Peak memory of the agent that leads a repair",
+}
 
 
 @dataclass(frozen=True)
@@ -74,6 +107,7 @@ class Result:
     """The saved result of one benchmark, with its rows by name."""
 
     date: str
+    release: str
     revision: str | None
     rows: dict[str, Row]
 
@@ -83,7 +117,7 @@ def load(benchmark: str) -> Result:
     module = import_module(f"dev.bench.{benchmark}")
     saved = json.loads((RESULTS / f"{benchmark}.json").read_text())
     rows: list[Row] = module.rows(TypeAdapter(list[module.Sample]).validate_python(saved["samples"]))
-    return Result(saved["date"], saved["revision"], {row.name: row for row in rows})
+    return Result(saved["date"], saved["release"], saved["revision"], {row.name: row for row in rows})
 
 
 def load_all() -> dict[str, Result]:
@@ -91,23 +125,68 @@ def load_all() -> dict[str, Result]:
     return {path.stem: load(path.stem) for path in sorted(RESULTS.glob("*.json"))}
 
 
-def update_tables(page: str, results: dict[str, Result]) -> str:
+def tables(results: dict[str, Result]) -> dict[Path, dict[str, str]]:
+    """Return the tables of each page by name. The test record takes no measurement of another release."""
+    current = {name: result for name, result in results.items() if result.release == CURRENT_RELEASE}
+    measured = [item for item in (*OPERATIONS, *BATCHES, *MEMORY, *DETAILS) if item.benchmark in current]
+    return {
+        PAGE: {
+            "operations": _ratios(OPERATIONS, results),
+            "batches": _ratios(BATCHES, results),
+            "agent": _agent_costs(results),
+            "memory": _ratios(MEMORY, results),
+            "largest": _simulation(results["large_cluster"]),
+        },
+        RECORD: {
+            "runs": _runs(results),
+            "ratios": _ratios(measured, current),
+            "revisions": _revisions(current),
+            "missed": _missed_targets(current),
+        },
+    }
+
+
+def with_tables(page: str, by_name: Mapping[str, str]) -> str:
     """Return `page` with new tables between its `<!-- NAME -->` and `<!-- /NAME -->` comments."""
-    for name, table in (("ratios", _ratios), ("revisions", _revisions), ("missed", _missed_targets), ("runs", _runs)):
+    for name, table in by_name.items():
         before, _, after = re.split(rf"(?s)(?<=<!-- {name} -->\n)(.*)(?=<!-- /{name} -->)", page)
-        page = before + table(results) + after
+        page = before + table + after
     return page
 
 
-def _ratios(results: dict[str, Result]) -> str:
-    lines = [
-        (item.operation, _median(row.ours, row.unit), item.baseline, _median(row.baseline, row.unit), _ratio(row))
-        for item, row in _compared(results)
-    ]
-    return _table(("Operation", "This project", "Baseline", "Its result", "Ratio"), lines)
+def _ratios(comparisons: Iterable[Comparison], results: dict[str, Result]) -> str:
+    lines: list[Sequence[str]] = []
+    for item in comparisons:
+        result = results[item.benchmark]
+        row = result.rows[item.row]
+        ours = _median(row.ours, row.unit)
+        theirs = _median(row.baseline, row.unit)
+        lines.append((item.operation, ours, item.baseline, theirs, _ratio(row), result.release))
+    return _table(("Operation", "This project", "Baseline", "Its result", "Ratio", "Release"), lines)
+
+
+def _agent_costs(results: dict[str, Result]) -> str:
+    lines: list[Sequence[str]] = []
+    for benchmark, name, description in AGENT_COSTS:
+        result = results[benchmark]
+        row = result.rows[name]
+        lines.append((description, _median(row.ours, row.unit), result.release))
+    return _table(("Cost", "Median", "Release"), lines)
+
+
+def _simulation(result: Result) -> str:
+    lines: list[Sequence[str]] = []
+    for name, description in SIMULATED_METRICS.items():
+        rows = [result.rows[f"{name}: {shape}"] for shape in SIMULATED_SHAPES]
+        values = [_median(row.ours, row.unit) for row in rows]
+        lines.append((description, *values, result.release))
+    shapes = [shape.replace("x", "×") for shape in SIMULATED_SHAPES]
+    return _table(("Metric", *shapes, "Release"), lines)
 
 
 def _revisions(results: dict[str, Result]) -> str:
+    if "revisions" not in results:
+        return NO_ROWS
     rows = results["revisions"].rows
     lines: dict[str, dict[str, str]] = {}
     for name, wall in rows.items():
@@ -137,16 +216,14 @@ def _runs(results: dict[str, Result]) -> str:
         runs = len(rows[0].ours)
         targets = [row for row in rows if row.target]
         met = f"{sum(not row.missed for row in targets)} of {len(targets)}"
-        link = f"[`{name}`](../dev/bench/README.md#{name})"
-        lines.append((link, result.date, result.revision or "not recorded", str(runs), met))
-    return _table(("Benchmark", "Date", "Revision", "Runs", "Targets met"), lines)
+        link = f"[`{name}`](../../dev/bench/README.md#{name})"
+        lines.append((link, result.release, result.date, result.revision or "not recorded", str(runs), met))
+    return _table(("Benchmark", "Release", "Date", "Revision", "Runs", "Targets met"), lines)
 
 
-def _compared(results: dict[str, Result]) -> list[tuple[Comparison, Row]]:
-    return [(item, results[item.benchmark].rows[item.row]) for item in COMPARISONS]
-
-
-def _table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+def _table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
+    if not lines:
+        return NO_ROWS
     return "".join(f"| {' | '.join(cells)} |\n" for cells in (header, ["---"] * len(header), *lines))
 
 
@@ -159,12 +236,17 @@ def _value(value: float, unit: str) -> str:
 
 
 def _ratio(row: Row) -> str:
-    return "" if row.ratio is None else f"{row.ratio:#.2g}".rstrip(".") + "×"
+    if row.ratio is None:
+        return ""
+    if row.ratio >= 10:
+        return f"{row.ratio:,.0f}×"
+    return f"{row.ratio:#.2g}".rstrip(".") + "×"
 
 
 def bars(results: dict[str, Result]) -> list[tuple[str, float, str]]:
     """Return the operation, the ratio and its label for each bar of the chart, from the bottom up."""
-    found = [(item.operation, row.ratio, _ratio(row)) for item, row in _compared(results) if row.ratio]
+    rows = {item.operation: results[item.benchmark].rows[item.row] for item in OPERATIONS}
+    found = [(operation, row.ratio, _ratio(row)) for operation, row in rows.items() if row.ratio]
     return sorted(found, key=lambda bar: bar[1], reverse=True)
 
 
@@ -179,8 +261,8 @@ def draw_chart(results: dict[str, Result], path: Path) -> None:
         figure, axes = pyplot.subplots(figsize=(9, 0.9 + 0.28 * len(ratios)), layout="constrained")
         axes.bar_label(axes.barh(operations, [ratio - 1 for ratio in ratios], left=1, color=colors), labels, padding=3)
         axes.axvline(1, color="black", linewidth=0.8)
-        axes.set(xscale="log", xlim=(min(ratios) / 2.5, max(ratios) * 2))
-        axes.set_xlabel("This project / baseline (left of 1× is faster)")
+        axes.set(xscale="log", xlim=(min(ratios) / 4, max(ratios) * 3))
+        axes.set_xlabel("Time relative to the baseline (left of 1× is faster; logarithmic)")
         axes.xaxis.set_major_formatter("{x:g}×")
         axes.margins(y=0.01)
         axes.spines[["top", "right"]].set_visible(False)
@@ -188,9 +270,10 @@ def draw_chart(results: dict[str, Result], path: Path) -> None:
 
 
 def main() -> None:
-    """Rewrite the page's tables and the chart."""
+    """Rewrite the tables and the chart."""
     results = load_all()
-    PAGE.write_text(update_tables(PAGE.read_text(), results))
+    for page, by_name in tables(results).items():
+        page.write_text(with_tables(page.read_text(), by_name))
     draw_chart(results, CHART)
 
 

@@ -2,7 +2,7 @@
 
 import json
 import re
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from importlib import import_module
 from pathlib import Path
 
@@ -18,13 +18,24 @@ def test_saved_result_matches_its_benchmark_schema(path: Path) -> None:
     benchmark, result = import_module(f"dev.bench.{path.stem}"), json.loads(path.read_text())
     samples = TypeAdapter(list[benchmark.Sample]).validate_python(result["samples"])
     assert [asdict(sample) for sample in samples] == result["samples"]
-    assert {"date", "revision"} <= result.keys()
+    assert {"date", "release", "revision"} <= result.keys()
     assert benchmark.rows(samples)
 
 
-def test_performance_page_shows_the_saved_results() -> None:
-    page = summary.PAGE.read_text()
-    assert summary.update_tables(page, summary.load_all()) == page, "run `python -m dev.bench.summary`"
+def test_pages_show_the_saved_results() -> None:
+    for path, tables in summary.tables(summary.load_all()).items():
+        page = path.read_text()
+        assert summary.with_tables(page, tables) == page, "run `python -m dev.bench.summary`"
+
+
+@pytest.mark.parametrize(("release", "is_shown"), [(record.CURRENT_RELEASE, True), ("0.1.0", False)])
+def test_record_shows_only_measurements_of_its_release(release: str, *, is_shown: bool) -> None:
+    results = {name: replace(result, release=release) for name, result in summary.load_all().items()}
+    results["up"].rows["too slow"] = Row("too slow", "s", [2], at_most=1)
+    tables = summary.tables(results)[summary.RECORD]
+    assert ("Back up" in tables["ratios"]) == is_shown
+    assert ("create" in tables["revisions"]) == is_shown
+    assert ("too slow" in tables["missed"]) == is_shown
 
 
 def test_chart_shows_the_saved_results() -> None:

@@ -1,0 +1,58 @@
+"""The examples in the README and the recommended specs deploy what their text says."""
+
+import re
+import runpy
+from pathlib import Path
+from typing import Any
+
+import pulumi
+import pytest
+import yaml
+
+from tests.golden.render import record_config
+from tests.unit.components.recording import record
+
+CHECKOUT = Path(__file__).parents[3]
+
+
+def code_block(page: str, heading: str, language: str) -> str:
+    """Return the first code block in `language` after `heading`."""
+    section = (CHECKOUT / page).read_text().partition(f"# {heading}\n")[2]
+    return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)[0]
+
+
+def test_readme_program_deploys_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    main = tmp_path / "__main__.py"
+    main.write_text(code_block("README.md", "Use it from Python", "python"))
+    exports: dict[str, Any] = {}
+    monkeypatch.setattr(pulumi, "export", exports.__setitem__)
+
+    def run() -> dict[str, Any]:
+        runpy.run_path(str(main))
+        return exports
+
+    program = record(run)
+    shards = [shard.inputs for shard in program.of("StatefulSet")]
+    assert [shard["spec"]["replicas"] for shard in shards] == [2, 2, 2]
+    assert {shard["metadata"]["namespace"] for shard in shards} == {"shop"}
+    assert program.outputs == {"secret": "sessions-connection"}
+    assert program.warnings == []
+
+
+def test_readme_config_deploys_every_topology() -> None:
+    stack = yaml.safe_load(code_block("README.md", "Valkey on Kubernetes with Pulumi", "yaml"))
+    program = record_config(stack["config"])
+    assert [one.name for one in program.of("SlotAssignment")] == ["sessions"]
+    assert [one.name for one in program.of("PrimaryAssignment")] == ["cache", "orders"]
+    assert len(program.of("SentinelMonitor")) == 1
+
+
+@pytest.mark.parametrize(
+    ("use", "volumes", "has_backup"), [("cache", 0, False), ("queue", 3, False), ("store", 3, True)]
+)
+def test_recommended_spec_deploys_without_warnings(use: str, volumes: int, *, has_backup: bool) -> None:
+    spec = yaml.safe_load(code_block("docs/how-to/choose-a-topology.md", f"For a {use}", "yaml"))
+    program = record_config({"valkey:instances": {use: spec}})
+    assert len(program.of("PersistentVolumeClaim")) == volumes
+    assert bool(program.of("CronJob")) == has_backup
+    assert program.warnings == []
