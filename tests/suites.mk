@@ -17,7 +17,7 @@ PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tes
 E2E = $(PYTEST) --timeout=900
 
 .NOTPARALLEL:
-.PHONY: test test-full test-compat chaos list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
+.PHONY: test test-full test-compat chaos coverage list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
 $(addprefix test-,$(SUITES) $(PARTS)): venv
 
 test:  ## the tests for every change: unit, core, journeys and node-loss (about 25 minutes)
@@ -35,6 +35,12 @@ test-compat:  ## the tests of other Valkey versions, client libraries and platfo
 SEED ?= 1
 chaos: local-cluster  ## run the fault campaign of SEED=… (about 20 minutes); STEPS=… replaces its steps
 	@PYTHONDONTWRITEBYTECODE= $(PY) -m tests.e2e.chaos $(SEED) $(STEPS)
+
+# The report is also written after a failure, because measuring slows the tests and can make one time out.
+coverage: venv  ## measure the branch coverage of the suites unit and core, or of PART=…, into build/coverage
+	rm -rf build/coverage
+	trap '$(PY) -m coverage combine --quiet; $(PY) -m coverage report; $(PY) -m coverage html' EXIT; \
+	  make --keep-going PY='$(PY) -m coverage run' $(addprefix test-,$(or $(PART),unit core))
 
 list-parts:  ## print the parts of `make test-full` and `make test-compat`
 	@printf '%s\n' $(PARTS)

@@ -42,6 +42,9 @@ NAMESPACE = "test"
 # The simulated delay before the kubelet restarts a container.
 RESTART_S = 0.3
 DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
+# The variables with which `make coverage` measures subprocesses. Empty in other runs.
+COVERAGE = {name: value for name, value in os.environ.items() if name.startswith("COVERAGE_PROCESS_")}
+COVERAGE_TIMEOUT_S = 20
 
 
 @dataclass
@@ -166,7 +169,7 @@ class Pod:
             self.agent = subprocess.Popen(
                 [*DIE_WITH_PARENT, *self.command_prefix, *self.agent_command],
                 cwd=CHECKOUT,
-                env=self.environment,
+                env=self.environment | COVERAGE,
                 stdout=log,
                 stderr=log,
             )
@@ -374,6 +377,11 @@ class Pods:
         for pod in self.pods.values():
             if pod.agent is not None and pod.agent.poll() is None:
                 pod.agent.send_signal(signal.SIGCONT)
+                if COVERAGE:
+                    # A killed agent writes no measurements.
+                    pod.agent.terminate()
+                    with suppress(subprocess.TimeoutExpired):
+                        pod.agent.wait(COVERAGE_TIMEOUT_S)
             pod.stop()
         shutil.rmtree(self.root, ignore_errors=True)
         assert denied == []
