@@ -6,6 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.readiness import eviction, lag
 from valkeyctl.agent.readiness.probes import Readiness
 from valkeyctl.agent.server.state import ServerPhase, ServerState
@@ -80,6 +82,20 @@ def test_replica_is_ready_through_a_short_loss_of_its_link(replica: Replica, dow
 def test_loss_of_the_link_does_not_hide_the_lag(replica: Replica) -> None:
     assert not replica.is_ready(1, 25)
     assert not replica.is_ready(1, 25, master_link_status="down", master_link_down_since_seconds=0)
+
+
+@pytest.mark.parametrize(("is_published", "expected"), [(True, "10.0.0.9"), (False, "10.0.0.2")])
+def test_lag_is_measured_at_the_address_that_the_server_replicates(expected: str, *, is_published: bool) -> None:
+    """A rollout has replaced and promoted another replica. A healthy member still has its former peer address."""
+    env = Environment("a-s0-2", "valkey", "a", "10.0.0.3", "a-s0-2.a-headless.valkey.svc", Member(0, 2))
+    local = Mock(environment=env)
+    promoted = Member(0, 1)
+    group = ReplicationGroup(local, Mock(addresses=lambda: {promoted: "10.0.0.2"}))
+    group.last_upstream = promoted
+    if is_published:
+        group.dns.published = {env.host_of(promoted): "10.0.0.9"}
+    group.connect_to_upstream()
+    local.connect_to.assert_called_once_with(expected, env.client_port)
 
 
 READY_POD: Object = {"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}

@@ -86,4 +86,6 @@ class ReplicationGroup:
         if (upstream := self.last_upstream) is None:
             raise ConnectionError("the server replicates no member")
         endpoint = self.endpoint_of(upstream)
-        return self._local.connect_to(endpoint.address or endpoint.host, endpoint.port)
+        # The server uses the published address. A healthy member keeps a replaced peer's former one for minutes.
+        address = self.dns.published.get(endpoint.host) or endpoint.address or endpoint.host
+        return self._local.connect_to(address, endpoint.port)
