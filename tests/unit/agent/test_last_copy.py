@@ -13,7 +13,7 @@ import pytest
 
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.pod_builders import deployment, deployment_pod, pod
-from valkeyctl.agent.env import Environment
+from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, Environment
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.shutdown import last_copy
 from valkeyctl.agent.shutdown.last_copy import LastCopyGuard
@@ -185,7 +185,6 @@ def test_long_grace_period_extends_the_wait_unless_it_is_needed_for_saving(
     if has_volume:
         add_volume(kubernetes.objects[OWN])
     assert count_polls(kubernetes, NO_REPLICAS, NO_REPLICAS, with_replica("10.0.0.2")) == polls
-    assert [call.args[0] for call in kubernetes.events.warn.mock_calls] == ["StoppedWithoutReplica"] * has_volume
 
 
 def test_deployment_pod_waits_for_the_new_replica_without_patching_itself(kubernetes: FakeKubernetes) -> None:
@@ -266,21 +265,105 @@ def test_primary_in_a_long_script_still_waits(kubernetes: FakeKubernetes, monkey
     assert count_polls(kubernetes, (), (), (), NO_REPLICAS, with_replica("10.0.0.2")) == 5
 
 
+IN_SYNC = with_replica("10.0.0.2")
+BEHIND = (*IN_SYNC, "master_repl_offset:25000090")
+SILENT = tuple(line.replace("lag=0", "lag=30") for line in BEHIND)
+
+
+class StoppingPrimary:
+    """The guard of a primary with a simulated clock, which each poll advances by a second."""
+
+    def __init__(self, kubernetes: FakeKubernetes, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now = 0.0
+        self._infos: list[tuple[str, ...]] = []
+        self._monitor = Mock(refresh=self._poll)
+        monkeypatch.setattr(last_copy, "time", Mock(monotonic=lambda: self.now))
+        hold = Mock(is_active=False)
+        hold.start.side_effect = lambda: hold.configure_mock(is_active=True)
+        hold.stop.side_effect = lambda: hold.configure_mock(is_active=False)
+        monkeypatch.setattr(last_copy, "WriteHold", Mock(return_value=hold))
+        local = fake_local(environment=ENV, monitor=self._monitor, api=lambda: kubernetes)
+        self._guard = LastCopyGuard(local, Mock(), Mock())
+
+    def before_switchover(self, *infos: tuple[str, ...]) -> None:
+        self._infos = list(infos)
+        self._guard.before_switchover()
+
+    def after_switchover(self, *infos: tuple[str, ...]) -> None:
+        self._infos = list(infos)
+        self._guard.after_switchover()
+
+    def _poll(self, _within_s: float) -> ServerState:
+        self.now += 1
+        assert self.now < 100, "the guard never returned"
+        lines = self._infos.pop(0) if len(self._infos) > 1 else self._infos[0]
+        phase = ServerPhase.SERVING if lines else ServerPhase.UNRESPONSIVE
+        state = ServerState(0, phase, self.now, 0, info="\n".join(lines).encode())
+        self._monitor.state = state
+        return state
+
+
+@pytest.fixture
+def primary(kubernetes: FakeKubernetes, monkeypatch: pytest.MonkeyPatch) -> StoppingPrimary:
+    return StoppingPrimary(kubernetes, monkeypatch)
+
+
+@pytest.mark.parametrize("grace_s", [10, 60])
 @pytest.mark.parametrize(
     ("info", "has_volume", "loss"),
     [
-        ((*with_replica("10.0.0.2"), "master_repl_offset:25000090"), True, "25,000,000 bytes"),
-        (NO_REPLICAS, False, "before a replica had its data"),
-        (NO_REPLICAS, True, ""),
+        pytest.param(BEHIND, False, "25,000,000 bytes", id="replica behind"),
+        pytest.param(BEHIND, True, "25,000,000 bytes", id="replica behind, with a volume"),
+        pytest.param(SILENT, False, "25,000,000 bytes", id="replica lost"),
+        pytest.param(SILENT, True, "", id="replica lost, with a volume"),
+        pytest.param(NO_REPLICAS, False, "before a replica had its data", id="only copy"),
+        pytest.param(NO_REPLICAS, True, "", id="only copy on a volume"),
     ],
-    ids=["replica behind", "only copy", "only copy on a volume"],
 )
 def test_end_of_the_grace_period_reports_a_known_loss(
-    kubernetes: FakeKubernetes, info: tuple[str, ...], loss: str, *, has_volume: bool
+    kubernetes: FakeKubernetes,
+    primary: StoppingPrimary,
+    *,
+    info: tuple[str, ...],
+    loss: str,
+    grace_s: int,
+    has_volume: bool,
 ) -> None:
-    terminating(kubernetes.objects[OWN], grace_s=1)
+    terminating(kubernetes.objects[OWN], grace_s)
     if has_volume:
         add_volume(kubernetes.objects[OWN])
-    count_polls(kubernetes, info)
+    primary.before_switchover(info)
+    primary.now += PRESTOP_SWITCHOVER_S
+    if primary.now < grace_s:  # Otherwise the kubelet has killed the Pod.
+        primary.after_switchover(info)
+    assert [call.args[0] for call in kubernetes.events.warn.mock_calls] == ["StoppedWithoutReplica"]
     assert kubernetes.report_loss.called is bool(loss)
     assert all(loss in call.args[1] for call in kubernetes.report_loss.mock_calls)
+
+
+def test_late_switchover_is_no_loss(kubernetes: FakeKubernetes, primary: StoppingPrimary) -> None:
+    add_volume(kubernetes.objects[OWN])
+    primary.before_switchover(BEHIND)
+    primary.after_switchover(REPLICA)
+    kubernetes.report_loss.assert_not_called()
+    kubernetes.events.warn.assert_not_called()
+
+
+def test_late_replica_gets_the_rest_of_the_grace_period(kubernetes: FakeKubernetes, primary: StoppingPrimary) -> None:
+    primary.before_switchover(NO_REPLICAS)
+    switchover_at = primary.now
+    primary.after_switchover(BEHIND, BEHIND, IN_SYNC)
+    assert primary.now == switchover_at + 3
+    kubernetes.report_loss.assert_not_called()
+
+
+@pytest.mark.parametrize(
+    "later", [(*BEHIND, IN_SYNC[-1].replace("=90", "=25000090")), ()], ids=["acknowledged", "server hangs"]
+)
+def test_pending_acknowledgment_under_load_is_no_loss(
+    kubernetes: FakeKubernetes, primary: StoppingPrimary, later: tuple[str, ...]
+) -> None:
+    add_volume(terminating(kubernetes.objects[OWN], grace_s=15))
+    primary.before_switchover(BEHIND, later)
+    kubernetes.report_loss.assert_not_called()
+    assert kubernetes.events.warn.called is (not later)

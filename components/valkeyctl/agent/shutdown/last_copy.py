@@ -103,9 +103,9 @@ class LastCopyGuard:
             step = decide(state, shard, progress)
             if step is Step.PROCEED:
                 break
-            limit_s = shard.wait_s if step is Step.AWAIT_REPLICA else shard.catch_up_s
-            if self._elapsed_s >= limit_s:
-                self._give_up(state, shard)
+            if self._elapsed_s >= shard.limit_s(step):
+                if not (switchover_follows and self._can_report_after_switchover(shard)):
+                    self._give_up(known_loss(state, shard, step))
                 break
             checkpoint = None if step is Step.AWAIT_REPLICA else progress.checkpoint
             self._delay_shutdown(step)
@@ -125,13 +125,18 @@ class LastCopyGuard:
         if not self._is_annotated and self._shard_pods is not UNKNOWN:
             self._is_annotated = self._annotate_pod("until a replica is in sync")
 
-    def _give_up(self, state: ServerState, shard: ShardPods) -> None:
+    def _can_report_after_switchover(self, shard: ShardPods) -> bool:
+        """Return whether a report can wait for the switchover, which may still save every write."""
+        has_time = self._elapsed_s + PRESTOP_SWITCHOVER_S + EXIT_S <= shard.grace_s
+        return has_time and self._local.monitor.state.is_primary
+
+    def _give_up(self, loss: str) -> None:
         """Report the stop without a good copy through the API server, because the log ends with the Pod."""
         self._has_given_up = True
         line = f"stopping without an in-sync replica: none synced within {self._elapsed_s:.0f} s"
         PodEvents(self._local, SOURCE).warn("StoppedWithoutReplica", line)
-        if cause := known_loss(state, shard):
-            report_lost_writes(self._local, cause)
+        if loss:
+            report_lost_writes(self._local, loss)
 
     def await_clients(self) -> bool:
         """Block while the local server is a replica that still replies `MOVED`. Never raises.
@@ -246,7 +251,9 @@ class LastCopyGuard:
             # The rest of the grace period is needed for saving the data.
             wait_s = min(PRESTOP_WAIT_S, grace_s - RESERVE_S)
             catch_up_s = max(wait_s, grace_s - EXIT_S - SAVE_S)
-            return ShardPods(wait_s, catch_up_s, replica_expected=bool(others), surviving=frozenset(names))
+            return ShardPods(
+                wait_s, catch_up_s, replica_expected=bool(others), surviving=frozenset(names), grace_s=grace_s
+            )
         leaving = [peer for peer in others.values() if peer is not None and terminating(peer)]
         # A primary with the annotation has found no surviving replica, so it does not switch over to this one.
         waits = any(STILL_SERVING_ANNOTATION in (peer["metadata"].get("annotations") or {}) for peer in leaving)
@@ -257,4 +264,5 @@ class LastCopyGuard:
             surviving=frozenset(names),
             lacks_volume=True,
             switchover_possible=bool(leaving) and not waits,
+            grace_s=grace_s,
         )

@@ -14,6 +14,8 @@ EXIT_S = 5.0
 """Seconds of the grace period that are left to report the loss if a replica does not catch up."""
 SAVE_S = 30.0
 """Seconds that a server with a volume gets in addition, to save its data."""
+MIN_CATCH_UP_S = 2 * MAX_ACK_AGE_S
+"""Seconds that a connected replica gets in any grace period. Until its next acknowledgment, its lag is unknown."""
 
 
 @dataclass(frozen=True)
@@ -27,6 +29,7 @@ class ShardPods:
         surviving: The addresses and host names of the members that exist and are not terminating, or None if unknown.
         lacks_volume: Whether that Pod is known to have no volume.
         switchover_possible: Whether a terminating peer may be switching over to that Pod, which has no volume.
+        grace_s: The grace period of that Pod in seconds, or 0 if unknown.
     """
 
     wait_s: float
@@ -35,6 +38,13 @@ class ShardPods:
     surviving: frozenset[str] | None
     lacks_volume: bool = False
     switchover_possible: bool = False
+    grace_s: float = 0.0
+
+    def limit_s(self, step: Step) -> float:
+        """Return the seconds since the start of the hook after which it no longer takes `step`."""
+        if step is Step.AWAIT_REPLICA:
+            return self.wait_s
+        return max(self.catch_up_s, MIN_CATCH_UP_S)
 
     def copies(self, state: ServerState, offset: int) -> list[Copy]:
         """Return the copies of the replicas that the primary in `state` lists, with their lag behind `offset`."""
@@ -92,11 +102,15 @@ def decide(state: ServerState, shard: ShardPods, progress: Progress) -> Step:
     return Step.PAUSE_WRITES if is_acknowledgment_overdue else Step.AWAIT_ACKNOWLEDGMENT
 
 
-def known_loss(state: ServerState, shard: ShardPods) -> str:
-    """Return why acknowledged writes are lost if the primary in `state` stops now, or "" if they may survive."""
+def known_loss(state: ServerState, shard: ShardPods, step: Step) -> str:
+    """Return why acknowledged writes are lost if the primary stops instead of taking `step`, or "" if they may not."""
+    is_lag_unknown = step is Step.AWAIT_ACKNOWLEDGMENT
+    may_resume_from_volume = step is Step.AWAIT_REPLICA and not shard.lacks_volume
+    if is_lag_unknown or may_resume_from_volume:
+        return ""
     lags = [copy.lag_bytes for copy in shard.copies(state, state.offset) if copy.has_data and not copy.pod_terminating]
     if not lags:
-        return "its grace period ended before a replica had its data" if shard.lacks_volume else ""
+        return "its grace period ended before a replica had its data"
     if min(lags) == 0:
         return ""
     return f"its grace period ended while its best replica had not acknowledged {min(lags):,} bytes"
