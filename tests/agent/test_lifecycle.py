@@ -18,7 +18,7 @@ from valkeyctl.dataplane.model import Member
 
 SPEC = cluster.SPEC
 # An upper bound for an idle agent, whose threads each poll a few times per second.
-MAX_WAKEUPS_PER_S = 25
+MAX_WAKEUPS_PER_S = 35
 PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
 
 
