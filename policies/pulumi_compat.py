@@ -186,7 +186,8 @@ class ResourceAndStackPolicy(ResourceValidationPolicy, StackValidationPolicy):
     ) -> None:
         """Create the policy. `options` are the keyword arguments of `pulumi_policy.Policy`."""
         Policy.__init__(self, name, description, **options)
-        self._validate_resource, self._validate_stack = validate_resource, validate_stack
+        self._validate_resource = validate_resource
+        self._validate_stack = validate_stack
 
     def validate(self, args: Any, report_violation: Any) -> None:
         """Validate a resource or the stack, depending on the type of `args`."""

@@ -41,7 +41,9 @@ class ReplicationShutdown:
     """The `Shutdown` of a replication group's member."""
 
     def __init__(self, local: LocalMember, status: StatusReporter, mode: FailoverMode) -> None:
-        self._local, self._status, self._mode = local, status, mode
+        self._local = local
+        self._status = status
+        self._mode = mode
 
     def switch_over(self, deadline: float) -> str:
         """Switch over through the failover mode."""
@@ -80,7 +82,8 @@ class PreStop:
 
     def __init__(self, local: LocalMember, shutdown: Shutdown) -> None:
         """Create the IPC channel for the hook. Raises OSError."""
-        self._local, self._shutdown = local, shutdown
+        self._local = local
+        self._shutdown = shutdown
         self._channel = IpcChannel(local.environment.run / "prestop")
 
     def run(self, worker: Worker) -> None:
@@ -129,7 +132,8 @@ class PreStop:
 
         The mark alone is not enough: an interrupted or targeted destroy leaves it on an instance that keeps serving.
         """
-        env, api = self._local.environment, self._local.api().with_timeout(QUERY_S)
+        env = self._local.environment
+        api = self._local.api().with_timeout(QUERY_S)
         status = read_status(api, env.namespace, env.instance)
         if status is None or not status.destroying:
             return False

@@ -268,7 +268,8 @@ class AgentLock:
         sent_at = time.monotonic()
         current = self._api.get(self._claim.path)
         free = self._observer.is_free(current) and not self._is_requested(current, sent_at)
-        previous, self._last_transitions = self._last_transitions, _transitions(current) if free else _HELD
+        previous = self._last_transitions
+        self._last_transitions = _transitions(current) if free else _HELD
         if not free or not (after_others or previous in (None, self._last_transitions)):
             return None
         try:

@@ -86,7 +86,8 @@ def bundle_content(file: str, package: Path = _PACKAGE) -> bytes:
     The cache is in the package's `__pycache__`, whose writers can already change the code. It starts with a checksum
     of both the sources and the content, so a stale or partly written file is rebuilt. It need not be writable.
     """
-    path, sources = package / "__pycache__" / file, _source_hash(package)
+    path = package / "__pycache__" / file
+    sources = _source_hash(package)
     with suppress(OSError):
         checksum, _, content = path.read_bytes().partition(b"\n")
         if checksum == _checksum(sources + content):
