@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.dataplane.reconcile.plan import Plan, Steps
@@ -48,6 +49,8 @@ from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 _POLL_S = 0.2
 STALLED_LEASE_DURATIONS = 3
 """Lease durations for which the primary may stay undecided before the update explains the wait or intervenes."""
+DISCOVERY_TIMEOUT_S = 30.0
+"""Seconds to wait for the holder's agent to read a new member from the desired state, and to renew the Lease."""
 
 
 @dataclass
@@ -70,6 +73,7 @@ class LeaseStrategy(SwitchoverStrategy):
     _resource_version: str = ""
     _written_at: float = float("-inf")
     _read_at: float = float("-inf")
+    _discovery: Deadline | None = None
 
     def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:
         """Return `spec` with the Lease holder as the decision on the primary."""
@@ -95,6 +99,19 @@ class LeaseStrategy(SwitchoverStrategy):
         other_actions = tuple(step for step in planned.actions if not isinstance(step, Promote))
         waits = (*planned.waits, *(Wait(member, "its agent has promoted it") for member in promoted))
         return Steps(other_actions, waits, planned.blocked)
+
+    def pending_discovery(self, replica: Member) -> str:
+        """Return a wait until the Lease lists `replica` as a candidate, for at most `DISCOVERY_TIMEOUT_S`.
+
+        Until then, it may not acquire the Lease, and an election by the holder's agent may overlook its data.
+        """
+        self._discovery = self._discovery or Deadline.after(DISCOVERY_TIMEOUT_S)
+        if self._discovery.has_passed:
+            return ""
+        lease = self._read_lease()
+        if lease is None or lease.holder is None or replica in lease.candidates:
+            return ""
+        return f"waiting for the primary Lease to list {replica} as a candidate"
 
     def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Request the switchover on the Lease, and wait for the holder's agent to perform it."""

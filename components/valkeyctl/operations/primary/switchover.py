@@ -115,7 +115,7 @@ class SwitchoverStrategy:
         """Adapt the plan to the failover mode, e.g. replace `Promote` with assigning the Lease. Raises KubeError."""
         return planned
 
-    def pending_discovery(self, replica: Member) -> str:  # noqa: ARG002 - only Sentinels discover replicas
+    def pending_discovery(self, replica: Member) -> str:  # noqa: ARG002 - a manual failover needs no discovery
         """Return what to wait for before a failover considers a new `replica`, or "". Raises KubeError."""
         return ""
 

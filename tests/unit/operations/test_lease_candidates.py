@@ -1,0 +1,42 @@
+"""With Lease failover, a rollout relies on an extra copy only once the holder's agent knows it."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from valkeyctl.dataplane.model import Member
+from valkeyctl.operations.primary import lease
+
+PRIMARY = Member(0, 0)
+EXTRA = Member(0, 2)
+
+
+@pytest.fixture
+def stored(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    stored = Mock(candidates={PRIMARY})
+    monkeypatch.setattr(lease, "read_primary_lease", Mock(return_value=stored))
+    return stored
+
+
+@pytest.fixture
+def strategy() -> lease.LeaseStrategy:
+    return lease.LeaseStrategy(Mock(), Mock(), (PRIMARY, EXTRA))
+
+
+def test_rollout_waits_until_the_extra_copy_is_a_candidate(stored: Mock, strategy: lease.LeaseStrategy) -> None:
+    assert str(EXTRA) in strategy.pending_discovery(EXTRA)
+    stored.candidates = {PRIMARY, EXTRA}
+    assert not strategy.pending_discovery(EXTRA)
+
+
+def test_vacant_lease_delays_nothing(stored: Mock, strategy: lease.LeaseStrategy) -> None:
+    stored.holder = None
+    assert not strategy.pending_discovery(EXTRA)
+
+
+@pytest.mark.usefixtures("stored")
+def test_wait_is_bounded(strategy: lease.LeaseStrategy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lease, "DISCOVERY_TIMEOUT_S", 0.0)
+    assert not strategy.pending_discovery(EXTRA)
