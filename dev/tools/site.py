@@ -15,7 +15,7 @@ import yaml
 ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build"
 PAGES = BUILD / "pages"
-API_PAGE = "components.md"
+API_PAGE = "api.md"
 API = (
     "valkey_components.ValkeyCluster",
     "valkey_components.ValkeyFailover",

@@ -20,7 +20,7 @@ nav:
       - docs/tested.md
   - Reference:
       - docs/reference/stack-config.md
-      - components.md
+      - api.md
       - docs/reference/metrics.md
       - docs/reference/restore.md
       - Policy pack: policies/README.md
