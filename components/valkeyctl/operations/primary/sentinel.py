@@ -17,7 +17,13 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
-from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelSpec, SentinelsView, SentinelView
+from valkeyctl.dataplane.sentinel.model import (
+    DEFAULT_PRIORITY,
+    SentinelOutcome,
+    SentinelSpec,
+    SentinelsView,
+    SentinelView,
+)
 from valkeyctl.dataplane.sentinel.observe import query_sentinels
 from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, SentinelState, primary_reported_by
@@ -35,7 +41,7 @@ from valkeyctl.operations.primary.switchover import (
 _DISCOVERY_TIMEOUT_S = 45.0
 """Seconds to wait for the Sentinels to connect to a new replica. They read the primary's `INFO` every 10 s."""
 _ANNOUNCE_TIMEOUT_S = 15.0
-"""Seconds to wait for the Sentinels to monitor a primary that was promoted without them."""
+"""Seconds to wait for the Sentinels to monitor a primary that was promoted without them, or for default priorities."""
 
 
 @dataclass
@@ -104,6 +110,9 @@ class SentinelStrategy(SwitchoverStrategy):
             self._announce_primary(to, loop)
             return
         self._run_until(lambda state: not state.failing_over, to, loop, SWITCHOVER_TIMEOUT_S)
+        # Sentinels rank by priority before offset, so a later failover would pass over the replica with the most data.
+        with suppress(errors.DeadlineExceededError, errors.BlockedError):  # The end of the update tries again.
+            self._run_until(_has_default_priorities, to, loop, _ANNOUNCE_TIMEOUT_S)
 
     def _announce_primary(self, primary: Member, loop: GroupLoop) -> None:
         """Make the Sentinels monitor a primary that was promoted without them. Starting members query them for it.
@@ -145,6 +154,11 @@ class SentinelStrategy(SwitchoverStrategy):
 
     def _query_sentinels(self) -> Mapping[Member, SentinelOutcome]:
         return query_sentinels(self.work.sentinel_pool, self.work.spec, self.work.sentinels())
+
+
+def _has_default_priorities(state: SentinelState) -> bool:
+    """Return whether no server is still deprioritized for a switchover. A starting replica has priority 0."""
+    return all(server.priority <= DEFAULT_PRIORITY for server in state.servers.values())
 
 
 def reconcile_sentinels(loop: GroupLoop) -> None:
