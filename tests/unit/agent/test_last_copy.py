@@ -88,7 +88,12 @@ def kubernetes(monkeypatch: pytest.MonkeyPatch) -> FakeKubernetes:
     return kubernetes
 
 
-def count_polls(kubernetes: FakeKubernetes, *infos: tuple[str, ...], env: Environment = ENV) -> int:
+def count_polls(
+    kubernetes: FakeKubernetes,
+    *infos: tuple[str, ...],
+    env: Environment = ENV,
+    phase: Callable[[LastCopyGuard], None] = LastCopyGuard.before_switchover,
+) -> int:
     """Run the guard and return its number of polls.
 
     Each poll returns the next of `infos`, and the last one repeats. An empty one simulates an unresponsive server.
@@ -106,7 +111,7 @@ def count_polls(kubernetes: FakeKubernetes, *infos: tuple[str, ...], env: Enviro
 
     last_response = ServerState(0, ServerPhase.SERVING, 0, 0, info="\n".join(NO_REPLICAS).encode())
     local = fake_local(environment=env, monitor=Mock(refresh=poll, last_response=last_response), api=lambda: kubernetes)
-    LastCopyGuard(local, Mock(), Mock()).before_switchover()
+    phase(LastCopyGuard(local, Mock(), Mock()))
     return polls
 
 
@@ -367,3 +372,8 @@ def test_pending_acknowledgment_under_load_is_no_loss(
     primary.before_switchover(BEHIND, later)
     kubernetes.report_loss.assert_not_called()
     assert kubernetes.events.warn.called is (not later)
+
+
+def test_primary_that_is_busy_after_a_failed_switchover_still_waits(kubernetes: FakeKubernetes) -> None:
+    relieved = (*REPLICA, "master_link_status:up")
+    assert count_polls(kubernetes, (), NO_REPLICAS, relieved, phase=LastCopyGuard.after_switchover) == 3

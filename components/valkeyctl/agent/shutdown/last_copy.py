@@ -81,7 +81,7 @@ class LastCopyGuard:
         The failover that follows the shutdown then loses nothing.
         """
         if not self._has_given_up:
-            self._await_copy(self._local.monitor.refresh(QUERY_S), switchover_follows=False)
+            self._await_copy(self._await_response(), switchover_follows=False)
         self._hold.stop()
 
     @property
