@@ -112,7 +112,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: f028334b35dc28c3
+        valkeyctl/revision: 6058f4d22fbbcab9
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -370,6 +370,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent
@@ -562,7 +563,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: f028334b35dc28c3
+        valkeyctl/revision: 6058f4d22fbbcab9
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -820,6 +821,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

@@ -403,7 +403,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 22d5d54236c32562
+        valkeyctl/revision: 8f683eca6f62ff5f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -663,6 +663,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

@@ -1211,7 +1211,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: da66b1bd83ebc99b
+        valkeyctl/revision: 541ae4121b391a29
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1508,6 +1508,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

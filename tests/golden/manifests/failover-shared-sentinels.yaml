@@ -945,7 +945,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 9170b85bb62bcac1
+        valkeyctl/revision: 1fe77f0f0b5b9094
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1229,6 +1229,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent
@@ -1421,7 +1422,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 5aa8b092a209e09f
+        valkeyctl/revision: df832357b6b93853
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1705,6 +1706,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

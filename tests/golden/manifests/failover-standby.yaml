@@ -772,7 +772,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 2905723b569beee5
+        valkeyctl/revision: 9af73da4b4a97839
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1056,6 +1056,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

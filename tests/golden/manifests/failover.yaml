@@ -1589,7 +1589,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: e7db61c2811f4a82
+        valkeyctl/revision: c39a4499a21c3adc
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1895,6 +1895,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

@@ -767,7 +767,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 6041ce8ef0e7147f
+        valkeyctl/revision: 9c3158bac5b28ee8
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -1047,6 +1047,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

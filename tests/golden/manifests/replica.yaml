@@ -991,7 +991,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: f78e489fb00769d6
+        valkeyctl/revision: 17efe3c56a28bbbf
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1271,6 +1271,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

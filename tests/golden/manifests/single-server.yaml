@@ -857,7 +857,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 128152148fb987c5
+        valkeyctl/revision: fb5816cde503061f
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1139,6 +1139,7 @@ spec:
             path: /alive
             port: 9379
             scheme: HTTP
+          initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
         name: agent

@@ -311,7 +311,8 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
             {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},
             {"name": AGENT_METRICS_PORT_NAME, "container_port": METRICS_PORT, "protocol": "TCP"},
         ],
-        "liveness_probe": probe(_agent_get("/alive"), period_s=10, failures=6),
+        # The agent compiles its code before it responds. On a busy node, a restart would only repeat that work.
+        "liveness_probe": {**probe(_agent_get("/alive"), period_s=10, failures=6), "initial_delay_seconds": 60},
         "volume_mounts": [
             {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
             {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},

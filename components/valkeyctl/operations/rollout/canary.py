@@ -1,7 +1,7 @@
 """The wait for one Pod with new code, before a rollout continues or an instance records a release (ADR 0017).
 
 A server with broken code can start and synchronize within seconds, and fail only later: a liveness probe takes a minute
-to restart it, and the agent starts some threads late. By then, a rollout would have replaced every copy of the data.
+or two to restart it. By then, a rollout would have replaced every copy of the data.
 """
 
 from __future__ import annotations
