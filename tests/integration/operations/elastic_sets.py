@@ -6,11 +6,12 @@ import base64
 import threading
 import time
 from collections.abc import Generator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+import valkey
 
 from tests.dataplane.replication_group import ReplicationGroup, spec_of
 from tests.dataplane.servers import Fleet
@@ -86,7 +87,8 @@ class ElasticSets(StatefulSets):
 
     def _run(self) -> None:
         while not self._stop.wait(0.05):
-            with self.lock:
+            # A Sentinel disconnects the clients of a server that it reconfigures.
+            with self.lock, suppress(valkey.ConnectionError):
                 self.stop_deleted()
                 for shard in self.shards:
                     for ordinal in range(self.size(shard)):
