@@ -88,6 +88,14 @@ def test_replica_stays_until_the_extra_copy_is_good() -> None:
     assert not await_extra_copies(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods, step, [EXTRA])
 
 
+@pytest.mark.parametrize(("reason", "is_replaced"), [("Error", False), ("CrashLoopBackOff", True)])
+def test_crashed_primary_keeps_its_agent_for_the_failover(reason: str, *, is_replaced: bool) -> None:
+    rollout = simulate_rollout(spec_of(1, 2))
+    primary = Member(0, 0)
+    rollout.pods[primary] = pod_of(primary, outdated=True, server_running=False, reason=reason)
+    assert isinstance(rollout.next(), Replace) is is_replaced
+
+
 def test_switchover_does_not_fall_back_to_the_extra_copy() -> None:
     rollout = simulate_rollout(spec_of(3, 2))
     rollout.world.recreate(OUTDATED.member)

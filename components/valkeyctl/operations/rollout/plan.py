@@ -19,7 +19,7 @@ from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.info import DiskProblem, minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import Member, Spec, pluralize
 from valkeyctl.dataplane.view import ObservedServer, Role, View
-from valkeyctl.kube.pods.state import PodState, VolumeChange
+from valkeyctl.kube.pods.state import OUT_OF_MEMORY, PodState, VolumeChange
 from valkeyctl.operations.rollout.model import (
     Await,
     Finished,
@@ -49,7 +49,8 @@ def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions
 
     The step is safe only in the given state. Observe again after executing it.
     """
-    if stopped := outdated_and_stopped(pods):
+    stopped = tuple(member for member in outdated_and_stopped(pods) if not _awaits_failover(instance, pods[member]))
+    if stopped:
         return Replace(stopped, not_running=True)
     outdated = [member for member, pod in pods.items() if pod.needs_replacement]
     if not outdated:
@@ -114,6 +115,18 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
         and not (pod.volume_terminating and pod.scheduled)
         and (pod.outdated or pod.volume_change is VolumeChange.REPLACE_UNBOUND)
     )
+
+
+def _awaits_failover(instance: ObservedInstance, pod: PodState) -> bool:
+    """Return whether the Pod's server has just crashed, may have been the primary, and could have a successor.
+
+    Its agent lets a replica take over at once, even without a majority (ADR 12). The kubelet ends this state: it
+    restarts the container or reports a crash loop.
+    """
+    if pod.phase != "Running" or pod.reason not in ("Error", OUT_OF_MEMORY):
+        return False
+    shard = instance.shards[pod.member.shard]
+    return shard.primary in (None, pod.member) and any(member != pod.member for member in shard.servers)
 
 
 def _await_new_volumes(pods: Pods, batch: Sequence[_OutdatedShard]) -> Await | None:
