@@ -41,8 +41,6 @@ awk '/^[a-z0-9]/ {take = /^uv==/} take' constraints.txt >.venv/uv-constraints.tx
 # Compile bytecode now, as pip does. With PYTHONDONTWRITEBYTECODE set, every run would otherwise recompile the SDKs,
 # which takes longer than the program itself.
 .venv/bin/uv pip sync --quiet --compile-bytecode --python .venv/bin/python --require-hashes constraints.txt
-# `uv pip sync` removes unlisted packages, including pip, which `pulumi install` needs.
-.venv/bin/python -m ensurepip >/dev/null
 .venv/bin/uv pip install --quiet --python .venv/bin/python --no-deps --no-build-isolation --editable .
 printf '%s\n' "$want" >.venv/.made-from
 echo "  installed the Python environment in $(($(date +%s) - started)) s" >&2

@@ -35,8 +35,8 @@ def example_stack(sandbox: Sandbox, folder: Path, programs: Path) -> Stack:
 
 
 def test_example_application_writes_to_its_valkey(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
-    # The constraints select versions, but add no package. Pulumi's official language host needs pip.
-    python = create_venv(tmp_path / "venv", "--constraint", "constraints.txt", build_wheel(tmp_path), "pip")
+    # The constraints select versions, but add no package. The wheel must bring the pip that Pulumi runs.
+    python = create_venv(tmp_path / "venv", "--constraint", "constraints.txt", build_wheel(tmp_path))
     namespace = sandbox.namespace
     stack = example_stack(sandbox, sandbox.folder / "example", python.parent)
 
