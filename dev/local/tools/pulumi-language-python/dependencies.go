@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -61,8 +60,11 @@ func (h *host) GetRequiredPackages(
 		return nil, err
 	}
 	hasPip := slices.ContainsFunc(packages, func(one *pulumirpc.DependencyInfo) bool { return one.Name == "pip" })
-	if !hasPip && !exists(filepath.Join(request.GetInfo().GetRootDirectory(), "uv.lock")) {
-		return nil, errors.New("pip is not installed, and Pulumi's own language host needs it to list the packages")
+	if !hasPip || !usesPip(request.GetInfo()) {
+		// Only a working pip is skipped. Otherwise, fail where the official host does, as for an outdated uv.lock.
+		if _, err := python.ListPackages(ctx, true /*transitive*/); err != nil {
+			return nil, fmt.Errorf("listing the Python packages: %w", err)
+		}
 	}
 	response := &pulumirpc.GetRequiredPackagesResponse{}
 	for _, one := range packages {
@@ -75,6 +77,21 @@ func (h *host) GetRequiredPackages(
 		}
 	}
 	return response, nil
+}
+
+// usesPip returns whether the project selects pip, or selects nothing and has no lock file of another toolchain.
+func usesPip(info *pulumirpc.ProgramInfo) bool {
+	if selected, found := info.GetOptions().AsMap()["toolchain"]; found {
+		return selected == "pip"
+	}
+	for folder := info.GetProgramDirectory(); ; folder = filepath.Dir(folder) {
+		if exists(filepath.Join(folder, "uv.lock")) || exists(filepath.Join(folder, "poetry.lock")) {
+			return false
+		}
+		if folder == filepath.Dir(folder) {
+			return true
+		}
+	}
 }
 
 // sitePackages returns the directories from which Python imports packages, including those in PYTHONPATH.

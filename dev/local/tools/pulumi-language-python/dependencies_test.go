@@ -64,10 +64,29 @@ func TestPluginsOfInstalledPackages(t *testing.T) {
 
 func TestAnEnvironmentWithoutPipIsRefused(t *testing.T) {
 	client, _ := connect(t)
-	info := project(t, printSite)
+	info := project(t, `[ "$1" != -m ] || exit 1; `+printSite)
+	info.Options = options(t, map[string]any{"virtualenv": "venv", "toolchain": "pip"})
 	install(t, info, "pulumi-3.272.0")
+	write(t, filepath.Join(info.RootDirectory, "uv.lock"), "", 0o644) // The option takes precedence.
 	_, err := client.GetRequiredPackages(context.Background(), &pulumirpc.GetRequiredPackagesRequest{Info: info})
-	if err == nil || !strings.Contains(err.Error(), "pip is not installed") {
+	if err == nil || !strings.Contains(err.Error(), "pip list") {
+		t.Fatalf("got %v", err)
+	}
+}
+
+func TestAnOutdatedLockOfAUvWorkspaceIsRefused(t *testing.T) {
+	client, _ := connect(t)
+	info := project(t, printSite)
+	install(t, info, "pip-25.0")
+	root := info.RootDirectory
+	info.ProgramDirectory = filepath.Join(root, "shop")
+	write(t, filepath.Join(root, "shop", "pyproject.toml"), "[project]\nname = 'shop'\n", 0o644)
+	write(t, filepath.Join(root, "uv.lock"), "", 0o644)
+	write(t, filepath.Join(root, "uv"), `#!/bin/sh
+case $1 in --version) echo uv 0.9.0 ;; export) echo outdated lock >&2; exit 1 ;; esac`, 0o755)
+	t.Setenv("PATH", root)
+	_, err := client.GetRequiredPackages(context.Background(), &pulumirpc.GetRequiredPackagesRequest{Info: info})
+	if err == nil || !strings.Contains(err.Error(), "exporting uv dependencies") {
 		t.Fatalf("got %v", err)
 	}
 }
