@@ -16,6 +16,7 @@ from .errors import PackagesMissingError
 from .progress import Progress
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+DEBIAN_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 _CNI_FOLDERS = (Path("/usr/lib/cni"), Path("/opt/cni/bin"), Path("/usr/libexec/cni"))
 _CNI_PLUGINS = ("host-local", "loopback", "portmap", "ptp")
 _POLICY_RC_D = Path("/usr/sbin/policy-rc.d")
@@ -30,12 +31,15 @@ class Requirement:
     package: str
     programs: tuple[str, ...]
     services: tuple[str, ...] = ()
+    apt_file: Path | None = None
+    """The file that shows that a package without programs is installed. A host without APT does not need it."""
 
 
 REQUIREMENTS = (
     Requirement("conntrack", ("conntrack",)),
     Requirement("containerd", ("containerd", "containerd-shim-runc-v2", "ctr"), services=("containerd",)),
     Requirement("containernetworking-plugins", ()),  # Not on PATH; see cni_folder().
+    Requirement("debian-archive-keyring", (), apt_file=DEBIAN_KEYRING),
     Requirement("ethtool", ("ethtool",)),
     Requirement("iproute2", ("ip",)),
     Requirement("ipset", ("ipset",)),
@@ -95,6 +99,8 @@ def cni_folder() -> Path | None:
 
 
 def _is_met(requirement: Requirement) -> bool:
+    if requirement.apt_file:
+        return requirement.apt_file.exists() or shutil.which("apt-get") is None
     if not requirement.programs:
         return cni_folder() is not None
     path = f"{os.environ.get('PATH', '')}:{SYSTEM_PATH}"

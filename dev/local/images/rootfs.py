@@ -1,13 +1,14 @@
 """Construction of an image's root filesystem in a directory."""
 
 import os
+import platform
 import shutil
 import subprocess
 from collections import deque
 from pathlib import Path
 
 from ..errors import BuildError
-from ..packages import SYSTEM_PATH
+from ..packages import DEBIAN_KEYRING, SYSTEM_PATH
 from ..paths import cache_dir
 from .recipes import Debian, File, Recipe, version_in
 
@@ -35,7 +36,8 @@ def unpack(source: Debian, target: Path, *, log_name: str) -> None:
         '--aptopt=Acquire::Languages "none"',
         source.suite,
         str(target),
-        mirror(),
+        # Without a mirror, mmdebstrap uses Debian's own, whose keys only a Debian host trusts by default.
+        mirror() or f"--keyring={DEBIAN_KEYRING}",
     ]
     with log.open("w") as output:
         try:
@@ -75,18 +77,25 @@ def keep_only(patterns: tuple[str, ...], root: Path) -> None:
                 path.rmdir()
 
 
-def mirror() -> str:
-    """Return the URL of the host's APT mirror. Raises BuildError if there is none."""
+def mirror() -> str | None:
+    """Return the URL of the host's APT mirror, or None if the host is not Debian. Raises BuildError."""
     if shutil.which("apt-get") is None:
         raise BuildError(
             "cannot build images: apt-get is not installed; use a Debian host or allow access to a registry"
         )
+    if platform.freedesktop_os_release()["ID"] != "debian":
+        return None  # The mirror of a derivative, such as Ubuntu, lacks Debian's releases.
     command = ["apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE) $(ORIGIN)"]
     targets = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
     if not targets.strip():  # Container images often have no package lists, and APT then knows no origins.
         command = ["apt-get", "indextargets", "--no-release-info", "--format", "$(REPO_URI) $(RELEASE)"]
         targets = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
     return main_archive(targets)
+
+
+def mirror_of(root: Path) -> str:
+    """Return the URL of the mirror from which `unpack` filled `root`."""
+    return next(word for word in (root / "etc/apt/sources.list").read_text().split() if ":/" in word)
 
 
 def main_archive(targets: str) -> str:

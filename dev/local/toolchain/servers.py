@@ -61,7 +61,7 @@ def _unpack_valkey(root: Path) -> None:
 def _unpack_backport(root: Path) -> None:
     packages.ensure(Progress())
     rootfs.unpack(_BACKPORT_LIBRARIES, root, log_name="valkey-8.0")
-    url, package = f"{rootfs.mirror().rstrip('/')}/{_BACKPORT}", root.with_name("valkey-tools.deb")
+    url, package = f"{rootfs.mirror_of(root).rstrip('/')}/{_BACKPORT}", root.with_name("valkey-tools.deb")
     try:
         with urllib.request.urlopen(url, timeout=_TIMEOUT_S) as response:  # noqa: S310
             package.write_bytes(response.read())

@@ -1,6 +1,7 @@
 """The Debian mirror, root file systems and layers of the images."""
 
 import os
+import platform
 import tarfile
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 
 from dev.local.errors import BuildError
 from dev.local.images import layer, rootfs
+from dev.local.images.recipes import Debian
 
 
 def test_main_debian_archive_is_chosen_as_the_mirror() -> None:
@@ -29,7 +31,22 @@ def test_mirror_is_found_without_apt_package_lists(tmp_path: Path, monkeypatch: 
     apt.write_text('#!/bin/sh\n[ "$2" != --no-release-info ] || echo "http://mirror.example/debian/ bookworm"\n')
     apt.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(platform, "freedesktop_os_release", lambda: {"ID": "debian"})
     assert rootfs.mirror() == "http://mirror.example/debian/"
+
+
+def test_ubuntu_unpacks_from_debians_own_mirror(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    scripts = {"apt-get": "echo http://mirror.example/ubuntu/ noble Ubuntu", "mmdebstrap": 'echo "$@" >"$0.arguments"'}
+    for name, script in scripts.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setattr(platform, "freedesktop_os_release", lambda: {"ID": "ubuntu"})
+    rootfs.unpack(Debian("trixie", ("dash",)), tmp_path / "root", log_name="test")
+    arguments = (tmp_path / "mmdebstrap.arguments").read_text()
+    assert "mirror.example" not in arguments
+    assert "debian-archive-keyring" in arguments
 
 
 @pytest.fixture
