@@ -266,7 +266,7 @@ def _nested_models(*models: type[BaseModel]) -> Iterator[type[BaseModel]]:
 
 
 #: Endings of the names of models that another table covers.
-_WITHOUT_TABLE = ("Resources", "ImagePullSecret", "NodeScheduling")
+_WITHOUT_TABLE = ("Resources", "ImagePullSecret", "NodeScheduling", "InstanceRollout")
 _NESTED = [model for model in _nested_models(*INSTANCE_MODELS.values()) if not model.__name__.endswith(_WITHOUT_TABLE)]
 #: The name in a marker → the function that yields the section's lines.
 PARTS: dict[str, Callable[[], Iterator[str]]] = {

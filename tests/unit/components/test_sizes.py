@@ -41,6 +41,7 @@ def test_nothing_grows_with_the_square_of_the_cluster(spec: dict[str, Any]) -> N
 
 def test_config_maps_of_the_largest_cluster_stay_below_half_of_the_limit() -> None:
     half, largest = (written_config_maps(shards, MAX_REPLICAS) for shards in (MAX_SHARDS // 2, MAX_SHARDS))
+    del largest["agent bundle"]  # It does not grow with the cluster, and test_agent_bundle.py has its bound.
     for name, size in largest.items():
         assert size < CONFIG_MAP_LIMIT / 2, name
         assert size < 2.1 * half[name], name  # Shard numbers get longer.
