@@ -45,6 +45,7 @@ from valkeyctl.operations.pods.repair import (
 from valkeyctl.operations.pods.zones import record_zones
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.release import read_release, release_after_update
+from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.extra_copy import (
     ExtraPods,
     NoRoomError,
@@ -136,7 +137,9 @@ def _start_extra_pods(topology: Topology, context: UpdateContext, pods: Sequence
 def _run_interim(topology: Topology, context: UpdateContext, *, remaining: int) -> None:
     """Roll out under an interim spec, and prepare the return to `remaining` replicas per shard."""
     with _stage(topology, context) as updater:
-        roll_out(updater, BootstrapPhase(topology.desired, context), context)
+        release = roll_out(updater, BootstrapPhase(topology.desired, context), context)
+        # A temporary replica has run the new code the longest. Without it, the wait would start over.
+        try_new_release(release, updater, context)
         await_aofs(updater.session, context.reporter.deadline, context)
         if topology.desired.temporary_members:
             _leave_temporary_replicas(updater, context, remaining)
@@ -168,6 +171,18 @@ def roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCont
         update_autoscaler_annotations(session.discovery, only_copies=False)
     updater.apply_zones(record_zones(session, prepared.zones))
     return prepared.release
+
+
+def try_new_release(recorded: str, updater: AnyUpdater, context: UpdateContext) -> None:
+    """Wait until a Pod has stayed Ready, if the update is about to replace the `recorded` release (ADR 31).
+
+    A rollout has done so already, unless no Pod kept the old code: with a single Pod, or after a pause.
+    """
+    if context.is_release_tried or not recorded or recorded == release_after_update(recorded, paused=False):
+        return
+    if Canary(updater.session.discovery, context.reporter.deadline).wait(updater.session.members, context):
+        updater.reconcile()  # The Lease has kept the agents from repairing the instance meanwhile.
+    context.is_release_tried = True
 
 
 class _Prepared(NamedTuple):

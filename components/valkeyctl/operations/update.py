@@ -46,8 +46,6 @@ from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.watch import await_pods_gone, wait_for_sidecars
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
-from valkeyctl.operations.release import release_after_update
-from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.interim import (
     clean_up_temporary_replicas,
 )
@@ -59,6 +57,7 @@ from valkeyctl.operations.stages import (
     record_new_warnings,
     report_failure,
     roll_out,
+    try_new_release,
 )
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
 from valkeyctl.operations.updater import AnyUpdater, Topology, UpdateContext, health_outputs
@@ -150,7 +149,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         wait_for_sidecars(updater.watch, session.members, reporter.deadline, context)
         if not updater.is_fenced:
             _await_ready_pod(updater, context)
-        _try_new_release(release, updater, context)
+        try_new_release(release, updater, context)
         context.check_interrupted()
         release = publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
         updater.complete_upgrade()
@@ -202,17 +201,6 @@ def _await_ready_pod(updater: AnyUpdater, context: UpdateContext) -> None:
         f"Service {ref.instance} has no endpoints: no Pod became Ready within {READY_POD_TIMEOUT_S:.0f} s. "
         f"Find the cause with `kubectl -n {ref.namespace} describe pod {pods[0].pod}`."
     )
-
-
-def _try_new_release(recorded: str, updater: AnyUpdater, context: UpdateContext) -> None:
-    """Wait until a Pod has stayed Ready, if the update is about to replace the `recorded` release (ADR 31).
-
-    A rollout has done so already, unless no Pod kept the old code: with a single Pod, or after a pause.
-    """
-    if not recorded or recorded == release_after_update(recorded, paused=False):
-        return
-    if Canary(updater.session.discovery, context.reporter.deadline).wait(updater.session.members, context):
-        updater.reconcile()  # The Lease has kept the agents from repairing the instance meanwhile.
 
 
 def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> dict[str, Any]:

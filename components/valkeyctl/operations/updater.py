@@ -155,6 +155,7 @@ class UpdateContext(PulumiOperation):
         formed: Whether the instance has ever been Ready.
         finished: Whether an earlier update has completed.
         cleanup: Closes connections when the update ends.
+        is_release_tried: Whether a Pod has stayed Ready with the release that this update will record.
     """
 
     api: Api
@@ -164,6 +165,7 @@ class UpdateContext(PulumiOperation):
     reporter: ProgressReporter
     cleanup: ExitStack
     egress: EgressWatch
+    is_release_tried: bool = False
 
     def check_interrupted(self) -> None:
         """Raise if the Pulumi CLI has exited, the Lease is lost, or the Pods' egress is blocked."""

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,9 +18,11 @@ from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import TEMPORARY_LABEL
+from valkeyctl.operations import stages
 from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods import watch
 from valkeyctl.operations.rollout import extra_copy
+from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.execute import ClusterRollout, GroupRollout
 
 NEW = "r2"
@@ -200,3 +203,11 @@ def test_extra_copy_can_become_permanent(instance: Instance, fake: FakeApi) -> N
     assert instance.env.update(**instance.inputs(replicas=2.0))["phase"] == "Ready"
     assert TEMPORARY_LABEL not in fake.objects[path]["metadata"]["labels"]
     assert instance.sets.made == [THIRD, SECOND, FIRST]
+
+
+def test_new_release_is_tried_once_and_on_the_extra_copy(instance: Instance, monkeypatch: pytest.MonkeyPatch) -> None:
+    wait = Mock(return_value=False)
+    monkeypatch.setattr(Canary, "wait", wait)
+    monkeypatch.setattr(stages, "read_release", Mock(return_value="0.3.0"))
+    instance.roll_out()
+    assert [THIRD in call.args[0] for call in wait.mock_calls] == [True]
