@@ -57,6 +57,10 @@ OPERATIONS = (
 )
 BATCHES = (
     Comparison("rollout", "parallel rollout: time", "Rolling update of 12×1 in batches of 3", "One shard at a time"),
+    Comparison("extra_copy", "rollout of 3x1: time", "Rolling update of 3×1 with extra copies", "0.3.0"),
+    Comparison("extra_copy", "rollout of 3x1: waits for a new Pod", "Waits for a new Pod in 3×1", "0.3.0"),
+    Comparison("extra_copy", "rollout of 12x1: time", "Rolling update of 12×1 with extra copies", "0.3.0"),
+    Comparison("extra_copy", "rollout of 12x1: waits for a new Pod", "Waits for a new Pod in 12×1", "0.3.0"),
 )
 MEMORY = (
     Comparison("memory", "SET without a child", "Time per `SET`", _UNLIMITED),
