@@ -17,7 +17,7 @@ from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.pods.mutations import with_mutations
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.operations.change import Change, parse_preflight
-from valkeyctl.operations.leftovers import delete_leftovers
+from valkeyctl.operations.cleanup import delete_leftovers
 from valkeyctl.operations.preflight import chain
 from valkeyctl.operations.preflight.lost import is_lost
 from valkeyctl.operations.preflight.preview import preview
