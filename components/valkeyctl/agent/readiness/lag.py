@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 
-from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember
 from valkeyctl.agent.member_status import PING_S
 from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError, replication_info
 from valkeyctl.agent.server.state import ServerState
@@ -19,8 +19,6 @@ from valkeyctl.dataplane.server_info import ServerInfo
 
 INTERVAL_S = 0.9
 """Minimum seconds between two queries to the primary. It is just below the interval of the local polls."""
-POLL_WAIT_S = 5.0
-"""Seconds to wait for the next poll of the local server."""
 NO_COPY = Copy(has_data=False)
 
 

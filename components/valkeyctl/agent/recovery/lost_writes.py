@@ -10,25 +10,17 @@ from __future__ import annotations
 import threading
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Protocol
 
 from valkeyctl.agent.data_loss import report_lost_writes
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, replication_info
+from valkeyctl.agent.server.client import MalformedReplyError, replication_info
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.agent.write_pause import Upstream
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Poll
 
 QUERY_TIMEOUT_S = 10.0
 _QUERY_RETRY_S = 1.0
-
-
-class Upstream(Protocol):
-    """The access to the local server's primary."""
-
-    def connect_to_upstream(self) -> ServerConnection:
-        """Return an authenticated connection to the member that the local server replicates. Raises OSError."""
-        ...
 
 
 @dataclass(frozen=True)

@@ -9,12 +9,12 @@ from valkeyctl.agent import http
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.server import client
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import Threads
+from valkeyctl.agent.write_pause import Upstream
 
 
-class AgentTopology(Protocol):
+class AgentTopology(Upstream, Protocol):
     """The topology-specific parts of an agent."""
 
     local: LocalMember
@@ -24,10 +24,6 @@ class AgentTopology(Protocol):
     @property
     def mode(self) -> FailoverMode | None:
         """Return the failover mode of a replication group, or None in a cluster."""
-        ...
-
-    def connect_to_upstream(self) -> client.ServerConnection:
-        """Return an authenticated connection to the member that the local server replicates. Raises OSError."""
         ...
 
     def routes(self) -> Mapping[str, http.Route]:
