@@ -72,5 +72,8 @@ fi
 reuse=lg_extent_max_active_fit:32
 export MALLOC_CONF="$reuse${MALLOC_CONF:+,$MALLOC_CONF}" JE_MALLOC_CONF="$reuse${JE_MALLOC_CONF:+,$JE_MALLOC_CONF}"
 
+# Make a file size limit fail the write, as a full volume does. The signal would kill a server that is not PID 1.
+trap '' XFSZ
+
 exec 3>&- 4>&-
 exec "${VALKEY_SERVER:-valkey-server}" "$run/valkey.conf"
