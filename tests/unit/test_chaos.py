@@ -5,18 +5,34 @@ from xml.etree import ElementTree
 import pytest
 
 from tests.e2e.chaos import timeline
-from tests.e2e.chaos.history import Client, History, Outcome, Rule, Write
-from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, REPLICA, Action, Step, parse_step, steps_of
+from tests.e2e.chaos.history import Client, Ending, History, Outcome, Rule, Write
+from tests.e2e.chaos.plan import (
+    CLUSTER,
+    FAILOVER,
+    INSTANCES,
+    REPLICA,
+    Action,
+    Condition,
+    Event,
+    Pair,
+    Step,
+    pair_of,
+    parse_step,
+    replay_of,
+    specs_of,
+    steps_of,
+)
 
 HEALED_S, ENDED_S = 100, 200
 STORED, MISSING = 0, 1
+PAIR = Pair(Condition.SLOW_LINK, Event.NOTHING)
 
 
-def steady(action: Action) -> History:
+def steady(action: Action | Pair) -> History:
     """Return one step in which every client writes once a second, and the primaries change after 50 s."""
     clients = [Client(name, node, "rw") for name in INSTANCES for node in ("node1", "node2")]
     writes = [Write(STORED, c, s, s + 0.1, term="old" if s < 50 else "new") for s in range(ENDED_S) for c in clients]
-    return History(clients, writes, [Outcome(Step(action), 0, HEALED_S, ENDED_S, node="node2")])
+    return History(clients, writes, [Outcome(Step(action), 0, HEALED_S, ENDED_S, node="node2", degraded_s=0)])
 
 
 def broken_rules(history: History) -> list[Rule]:
@@ -30,11 +46,12 @@ def broken_rules(history: History) -> list[Rule]:
     [
         (Action.POWER_LOSS, True, [Rule.CONFIRMED]),
         (Action.POWER_LOSS, False, []),
+        (PAIR, False, [Rule.ACKNOWLEDGED]),
         (Action.DRAIN, False, [Rule.ACKNOWLEDGED]),
         (Action.KILLED_SCALE, False, [Rule.ACKNOWLEDGED]),
     ],
 )
-def test_lost_write(instance: str, action: Action, *, confirmed: bool, expected: list[Rule]) -> None:
+def test_lost_write(instance: str, action: Action | Pair, *, confirmed: bool, expected: list[Rule]) -> None:
     history = steady(action)
     history.writes.append(Write(MISSING, Client(instance, "", "direct"), 1, 2, confirmed, "old"))
     assert broken_rules(history) == expected
@@ -76,6 +93,9 @@ def test_write_to_former_primary(instance: str, action: Action, sent_s: float, e
     ("action", "node", "gap", "exposed", "expected"),
     [
         pytest.param(Action.POWER_LOSS, "node1", range(20), [], [], id="failover"),
+        pytest.param(PAIR, "node1", range(19), [], [], id="slow part gives way"),
+        pytest.param(PAIR, "node1", range(21), [], [Rule.PROGRESS], id="slow part stops writes"),
+        pytest.param(PAIR, "node1", range(HEALED_S - 5, HEALED_S + 16), [], [Rule.PROGRESS], id="slow recovery"),
         pytest.param(Action.API_OUTAGE, "node1", range(20), [], [Rule.PROGRESS], id="needless interruption"),
         pytest.param(Action.POWER_LOSS, "node1", range(HEALED_S), [], [Rule.PROGRESS], id="no failover"),
         pytest.param(Action.POWER_LOSS, "node2", range(HEALED_S), [], [], id="client on the lost node"),
@@ -83,11 +103,27 @@ def test_write_to_former_primary(instance: str, action: Action, sent_s: float, e
         pytest.param(Action.POWER_LOSS, "node1", range(ENDED_S), [CLUSTER], [Rule.PROGRESS], id="no write at all"),
     ],
 )
-def test_write_gap(action: Action, node: str, gap: range, exposed: list[str], expected: list[Rule]) -> None:
+def test_write_gap(action: Action | Pair, node: str, gap: range, exposed: list[str], expected: list[Rule]) -> None:
     history, stalled = steady(action), Client(CLUSTER, node, "rw")
     history.outcomes[0].exposed = exposed
     history.writes = [write for write in history.writes if write.client != stalled or write.sent_s not in gap]
     assert broken_rules(history) == expected
+
+
+@pytest.mark.parametrize("degraded_s", [None, HEALED_S - 20])
+def test_pair_fails_unless_its_condition_lasted(degraded_s: float | None) -> None:
+    history = steady(PAIR)
+    history.outcomes[0].degraded_s = degraded_s
+    assert broken_rules(history) == [Rule.EFFECT]
+    assert ">slow-link+nothing<" in timeline.render(history, "title")
+
+
+def test_refusal_is_allowed_but_excuses_no_loss() -> None:
+    history = steady(PAIR)
+    history.outcomes[0].ending = Ending.REFUSED
+    assert broken_rules(history) == []
+    history.writes.append(Write(MISSING, history.clients[0], 1, 2))
+    assert broken_rules(history) == [Rule.ACKNOWLEDGED]
 
 
 def test_timeline_shows_gaps_losses_and_a_failed_recovery() -> None:
@@ -102,5 +138,32 @@ def test_timeline_shows_gaps_losses_and_a_failed_recovery() -> None:
 
 def test_seed_selects_every_action_in_a_replayable_order() -> None:
     steps = steps_of(1)
-    assert sorted(step.action for step in steps) == sorted(Action)
+    assert sorted(str(step.action) for step in steps) == sorted(Action)
     assert [parse_step(str(step)) for step in steps] == steps_of(1) != steps_of(2)
+
+
+def test_recorded_seeds_keep_their_meaning() -> None:
+    assert " ".join(map(str, steps_of(1)[:3])) == "dns-outage:0 freeze-node:0 power-loss:3"
+    assert [str(parse_step(f"pair:{seed}")) for seed in (7, 8, 9)] == [
+        "full-volume+nothing:7",
+        "full-volume+backup:1",
+        "rejecting-api+rollout:1",
+    ]
+    assert not {"persistence", "backup"} & specs_of(1, steps_of(1))[CLUSTER].keys()
+
+
+def test_seeds_reach_every_pair_on_both_roles_and_can_be_replayed() -> None:
+    steps = [pair_of(seed) for seed in range(1500)]
+    assert len({(step.action, step.degrades_primaries) for step in steps}) == 2 * len(Condition) * len(Event)
+    assert [parse_step(str(step)) for step in steps] == steps
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [("slow-volume+drain", "persistence"), ("full-volume+nothing", "persistence"), ("slow-api+backup", "backup")],
+)
+def test_one_deployment_serves_all_pairs_and_their_replay(text: str, key: str) -> None:
+    steps = [Step(PAIR), parse_step(text), Step(Action.DRAIN)]
+    assert all(key in spec for spec in specs_of(1, steps).values())
+    assert replay_of(1, steps, 1) == steps
+    assert replay_of(1, steps, 2) == steps[:2]

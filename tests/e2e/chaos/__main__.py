@@ -2,21 +2,27 @@
 
 import argparse
 import logging
+import signal
 import sys
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.e2e.chaos.campaign import Campaign
-from tests.e2e.chaos.plan import Action, parse_step, steps_of
+from tests.e2e.chaos.plan import Action, Condition, Event, parse_step, steps_of
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox
 
-usage = f"make chaos SEED=number [STEPS='action[:target] ...']\nactions: {', '.join(Action)}"
+usage = f"""make chaos SEED=number [STEPS='step ...']
+steps: action[:target], condition+event[:target], pair:seed
+actions: {", ".join(Action)}
+conditions: {", ".join(Condition)}
+events: {", ".join(Event)}"""
 parser = argparse.ArgumentParser(prog="make chaos", usage=usage, description=__doc__)
 parser.add_argument("seed", type=int, help="selects the specs and the steps")
 parser.add_argument("steps", type=parse_step, nargs="*", help="replace the steps of the seed")
 seed, steps = (arguments := parser.parse_args()).seed, arguments.steps
 logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s", datefmt="%X")
+signal.signal(signal.SIGTERM, signal.default_int_handler)  # Undo the current fault, as after Ctrl-C.
 with TemporaryDirectory() as folder, closing(Sandbox(Kube(), Path(folder), f"seed-{seed}")) as sandbox:
-    sys.exit(1 if Campaign(sandbox, seed).run(steps or steps_of(seed)) else 0)
+    sys.exit(1 if Campaign(sandbox, seed, steps or steps_of(seed)).run() else 0)

@@ -4,20 +4,15 @@ import os
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack, closing, suppress
-from functools import partial
-from http import HTTPStatus
-
-from valkey.crc import key_slot
 
 from dev.local.cluster import faults
 from dev.local.cluster.cluster import current
-from tests.e2e.chaos.clients import ERRORS, KEYS, Session
+from tests.e2e.chaos.clients import ERRORS, Session, keys_of
 from tests.e2e.chaos.history import RESUME_TIMEOUT_S, Client, History
 from tests.e2e.chaos.instances import NODES, RECOVERY_TIMEOUT_S, Instances
 from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, NODE_FAULTS, REPLICA, Action
 from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
-from tests.e2e.harness.kube import KubeError, eventually
 from tests.e2e.harness.pod_processes import AGENT, SERVER
 from tests.e2e.journeys.steps import delete_pods, kill_update
 from valkeyctl.dataplane.wait import Poll
@@ -38,14 +33,14 @@ class Actions:
         self._instances, self._history, self._outcome = instances, history, history.outcomes[-1]
         self._kube, self._stack, self._namespace = instances.kube, instances.stack, instances.namespace
         self._cluster, self._undo, self._token = current(), ExitStack(), str(len(history.outcomes))
-        step, primaries = self._outcome.step, instances.primaries
-        self._victims = {name: primaries[name][step.shard if name == CLUSTER else 0] for name in INSTANCES}
+        step = self._outcome.step
+        self._victims = instances.primaries_of(step.shard)
         self._node = self._cluster.layout.nodes[NODES.index(instances.locate(self._victims[step.instance])[0])]
-        self._residents = [name for name, pod in instances.pods().items() if pod["spec"]["nodeName"] == self._node.name]
+        self._residents = instances.residents(self._node.name)
 
-    def perform(self) -> None:
+    def perform(self, action: Action) -> None:
         """Perform the step, and remove its fault even after an error."""
-        outcome, action, primaries = self._outcome, self._outcome.step.action, self._instances.primaries
+        outcome, primaries = self._outcome, self._instances.primaries
         outcome.primaries = list(self._victims.values())
         if action in {*NODE_FAULTS, Action.DRAIN}:
             outcome.primaries = [pod for pods in primaries.values() for pod in pods if pod in self._residents]
@@ -88,8 +83,7 @@ class Actions:
 
     def memory_pressure(self) -> None:
         """Fill each primary beyond `maxmemory`, fork it, and overwrite its data. The keys expire afterward."""
-        slots = probe.observe(self._kube, self._namespace, CLUSTER)[self._victims[CLUSTER]].slots
-        tag, value = next(key for key in KEYS if key_slot(key.encode()) in slots), os.urandom(BALLAST_BYTES)
+        tag, value = keys_of(self._instances, self._victims[CLUSTER])[0], os.urandom(BALLAST_BYTES)
         for instance, pod in self._victims.items():
             with closing(Session(self._instances, Client(instance, self._node.name, "ballast"))) as session:
                 for number, _ in zip(
@@ -115,8 +109,7 @@ class Actions:
             finally:
                 self._kube.kubectl(self._namespace, "uncordon", self._node.name)
             self._instances.wait_until_ready()
-        remaining = set(self._residents)
-        eventually("all Pods are evicted", partial(self._evict, remaining), timeout_s=RECOVERY_TIMEOUT_S, pause_s=1)
+        self._instances.evict(self._residents)
 
     def power_loss(self) -> None:
         """Kill a node, without a TCP FIN or RST."""
@@ -156,8 +149,7 @@ class Actions:
         faults.cut_dns(self._cluster)
         self._kube.kubectl(self._namespace, "exec", self._victims[REPLICA], "--", "sh", "-c", ASSERT_DNS_TIMES_OUT)
         for _ in range(2):
-            primaries, shard = self._instances.primaries, self._outcome.step.shard
-            delete_pods(self._kube, self._namespace, [primaries[n][shard if n == CLUSTER else 0] for n in INSTANCES])
+            delete_pods(self._kube, self._namespace, self._instances.primaries_of(self._outcome.step.shard).values())
             self._instances.wait_until_ready()
 
     def settings(self) -> None:
@@ -170,9 +162,7 @@ class Actions:
 
     def switchover(self) -> None:
         """Move the primary roles. The cluster's is pinned for that, and then released."""
-        self._stack.merge(CLUSTER, primaries={str(self._outcome.step.shard): 1 - int(self._victims[CLUSTER][-1])})
-        for name in (FAILOVER, REPLICA):
-            self._stack.merge(name, switchover={"to": "any", "token": self._token})
+        self._instances.request_switchover(self._outcome.step.shard, self._token)
         self._up()
         for pod in self._victims.values():
             assert probe.command(self._kube, self._namespace, pod, "ROLE").startswith("slave"), f"{pod} kept its role"
@@ -181,46 +171,26 @@ class Actions:
 
     def scale(self) -> None:
         """Go from three shards to four and from two replicas to one, or back."""
-        self._toggle_size()
+        self._instances.toggle_size()
         self._up()
 
     def killed_scale(self) -> None:
         """Scale, kill `pulumi up` at its first report of migrated slots, and resume."""
-        self._toggle_size()
+        self._instances.toggle_size()
         kill_update(self._stack, lambda mark: mark.startswith("say SlotAssignment") and "migrated" in mark)
         self._up()
 
     def killed_rollout(self) -> None:
         """Replace every server Pod. Kill `pulumi up` after the first, and resume."""
-        before = set(self._server_uids())
+        before = self._instances.server_uids()
         for name in INSTANCES:
             self._stack.merge(name, restart=self._token)
         kill_update(self._stack, lambda mark: "replaced Pod" in mark)
         self._up()
-        assert before.isdisjoint(self._server_uids()), "the rollout skipped a Pod"
-
-    def _server_uids(self) -> Iterable[str]:
-        return (pod["metadata"]["uid"] for name in INSTANCES for pod in self._instances.servers(name).values())
-
-    def _toggle_size(self) -> None:
-        shards, replicas = (4, 1) if self._stack.spec(CLUSTER)["shards"] == 3 else (3, 2)
-        self._stack.merge(CLUSTER, shards=shards)
-        for name in (FAILOVER, REPLICA):
-            self._stack.merge(name, replicas=replicas)
+        assert before.isdisjoint(self._instances.server_uids()), "the rollout skipped a Pod"
 
     def _up(self) -> None:
         self._stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-
-    def _evict(self, remaining: set[str]) -> bool:
-        """Evict and remove the Pods that their PodDisruptionBudgets allow. Return whether none remains."""
-        for pod in sorted(remaining):
-            try:
-                self._kube.evict(self._namespace, pod)
-                remaining.remove(pod)
-            except KubeError as error:
-                if error.status != HTTPStatus.TOO_MANY_REQUESTS:
-                    raise
-        return not remaining
 
     def _kill(self, pattern: str) -> None:
         for pod in self._victims.values():
@@ -248,10 +218,10 @@ class Actions:
         )
 
 
-def wait_for_writes(history: History, clients: Iterable[Client]) -> set[Client]:
+def wait_for_writes(history: History, clients: Iterable[Client], timeout_s: float = RESUME_TIMEOUT_S) -> set[Client]:
     """Wait until each client has another acknowledged write. Return the clients that have none at the timeout."""
     waiting, first = set(clients), len(history.writes)
-    for _ in Poll("writes", RESUME_TIMEOUT_S + 1, 0.5):
+    for _ in Poll("writes", timeout_s + 1, 0.5):
         waiting -= {write.client for write in history.writes[first:]}
         if not waiting:
             break

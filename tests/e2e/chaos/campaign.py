@@ -13,9 +13,10 @@ from itertools import zip_longest
 from tests.e2e.chaos import timeline
 from tests.e2e.chaos.actions import Actions, wait_for_writes
 from tests.e2e.chaos.clients import Workload
+from tests.e2e.chaos.degraded import pair
 from tests.e2e.chaos.history import RESUME_TIMEOUT_S, History, Outcome
 from tests.e2e.chaos.instances import Instances
-from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, Step, specs_of
+from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, Pair, Step, replay_of, specs_of
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import ARTIFACTS, Sandbox
@@ -24,25 +25,26 @@ log = logging.getLogger(__name__)
 
 
 class Campaign:
-    """A stack with the specs of `seed`, which the constructor deploys. It needs the local cluster to itself."""
+    """A stack with the specs for `seed` and `steps`, which the constructor deploys. It needs the cluster to itself."""
 
-    def __init__(self, sandbox: Sandbox, seed: int) -> None:
+    def __init__(self, sandbox: Sandbox, seed: int, steps: Sequence[Step]) -> None:
         self._sandbox, self._seed, self._history = sandbox, seed, History()
+        self._steps = steps
         self._folder = ARTIFACTS.with_name("chaos") / sandbox.namespace
         self._folder.mkdir(parents=True)
         log.info("seed %d: deploying; the results go to %s", seed, self._folder)
         stack = sandbox.stack()
-        stack.configure(specs_of(seed))
+        stack.configure(specs_of(seed, steps))
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
         self._instances = Instances(sandbox.kube, stack)
         self._instances.wait_until_ready(spread=True)
         self._workload = Workload(self._instances, self._history)
 
-    def run(self, steps: Sequence[Step]) -> list[str]:
+    def run(self) -> list[str]:
         """Perform the steps and return the violations. Stops early only if the instances do not recover."""
         violations: list[str] = []
         with self._workload.running():
-            for step, following in zip_longest(steps, steps[1:]):
+            for step, following in zip_longest(self._steps, self._steps[1:]):
                 gc.freeze()  # A garbage collection that scans the history would stall every client.
                 outcome = self._perform(step, following)
                 violations += self._check(outcome)
@@ -64,7 +66,10 @@ class Campaign:
         outcome = Outcome(step, history.outcomes[-1].ended_s if history.outcomes else time.monotonic())
         history.outcomes.append(outcome)
         try:
-            Actions(instances, history).perform()
+            if isinstance(step.action, Pair):
+                pair.perform(step.action, instances, history)
+            else:
+                Actions(instances, history).perform(step.action)
             instances.wait_until_ready(spread=not following or following.action in NODE_FAULTS)
             stalled = wait_for_writes(history, [client for client in history.clients if client.node])
             assert not stalled, f"the instances are Ready, but these clients cannot write: {stalled}"
@@ -88,7 +93,7 @@ class Campaign:
         log.info("%2d %-18s %3.0f s  %s", number, outcome.step, outcome.ended_s - outcome.started_s, " ".join(results))
         violations = [f'{outcome.step} violates "{rule}": {evidence}' for rule, evidence in history.violations(outcome)]
         if violations:
-            steps = " ".join(str(each.step) for each in history.outcomes)
+            steps = " ".join(map(str, replay_of(self._seed, self._steps, number)))
             report = "\n".join([*violations, f"replay: make chaos SEED={self._seed} STEPS='{steps}'"])
             log.error(report)
             shutil.move(self._sandbox.keep(report), self._folder / f"step-{number}")

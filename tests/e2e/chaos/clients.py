@@ -176,6 +176,12 @@ class Workload:
                 self._history.writes.append(Write(number, client, sent_s, acknowledged_s, confirmed, term))
 
 
+def keys_of(instances: Instances, primary: str) -> list[str]:
+    """Return those of `KEYS` whose slots a primary of the cluster owns."""
+    slots = probe.observe(instances.kube, instances.namespace, CLUSTER)[primary].slots
+    return [key for key in KEYS if key_slot(key.encode()) in slots]
+
+
 def _is_confirmed(connection: _NodeConnection) -> bool:
     try:
         return connection.execute(["WAIT", 1, WAIT_TIMEOUT_MS]) >= 1

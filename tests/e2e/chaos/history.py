@@ -9,7 +9,7 @@ from enum import StrEnum
 from itertools import pairwise
 from typing import NamedTuple
 
-from tests.e2e.chaos.plan import INSTANCES, REPLICA, SPEC_CHANGES, Action, Step
+from tests.e2e.chaos.plan import INSTANCES, REPLICA, SPEC_CHANGES, Action, Pair, Step
 
 LOSSLESS = {
     *SPEC_CHANGES,
@@ -22,6 +22,8 @@ LOSSLESS = {
 UNINTERRUPTED = {Action.SETTINGS, Action.API_OUTAGE}
 #: The longest write gaps that pass. They allow for a busy machine; `dev/bench/` measures the real ones.
 RESUME_TIMEOUT_S, UNINTERRUPTED_TIMEOUT_S = 60, 10
+#: The longest write gap that passes in a pair of a degraded condition and a routine event.
+DEGRADED_TIMEOUT_S = 20
 #: A known limit: a server that was frozen together with its watchdog accepts writes until the watchdog runs again.
 WATCHDOG_TIMEOUT_S = 1
 
@@ -45,6 +47,14 @@ class Write(NamedTuple):
     term: str = ""
 
 
+class Ending(StrEnum):
+    """What became of the routine event of a pair. The checker accepts each."""
+
+    COMPLETED = "completed during the condition"
+    OUTLASTED = "completed after the condition"
+    REFUSED = "was refused"
+
+
 @dataclass
 class Outcome:
     """The record of one step.
@@ -56,6 +66,8 @@ class Outcome:
         exposed: The instances that are documented to be unavailable until this fault is removed.
         lost: The writes that were first found missing after this step.
         error: Why the step did not end with Ready instances, spread primaries and an empty preview.
+        degraded_s: When the effect of a pair's condition was first observed, or None if it never was.
+        ending: What became of a pair's event.
     """
 
     step: Step
@@ -67,6 +79,8 @@ class Outcome:
     exposed: list[str] = field(default_factory=list)
     lost: list[Write] = field(default_factory=list)
     error: str = ""
+    degraded_s: float | None = None
+    ending: Ending | None = None
 
 
 class Rule(StrEnum):
@@ -77,6 +91,7 @@ class Rule(StrEnum):
     FENCING = "two primaries never accept writes at the same time"
     PROGRESS = "writes resume"
     RECOVERY = "the instances return to the desired state"
+    EFFECT = "a degraded condition is in effect for longer than writes may wait"
 
 
 @dataclass
@@ -115,18 +130,22 @@ class History:
     def violations(self, outcome: Outcome) -> Iterator[tuple[Rule, str]]:
         """Yield each rule that a step broke, with the evidence."""
         action = outcome.step.action
+        is_pair = isinstance(action, Pair)
         for instance in INSTANCES:
             lost = [write for write in outcome.lost if write.client.instance == instance]
             if confirmed := [write for write in lost if write.confirmed]:
                 yield Rule.CONFIRMED, f"{len(confirmed)} lost, starting with {confirmed[0]}"
-            elif lost and action in LOSSLESS:
+            elif lost and (is_pair or action in LOSSLESS):
                 yield Rule.ACKNOWLEDGED, f"{len(lost)} lost, starting with {lost[0]}"
             gap_s = self.longest_gap_s(outcome, instance, outcome.healed_s if instance in outcome.exposed else 0)
-            if gap_s > (UNINTERRUPTED_TIMEOUT_S if action in UNINTERRUPTED else RESUME_TIMEOUT_S):
+            if gap_s > _allowed_gap_s(action):
                 yield Rule.PROGRESS, f"a client of {instance} could not write for {gap_s:.0f} s"
         since_s = outcome.healed_s + WATCHDOG_TIMEOUT_S if action is Action.FREEZE_NODE else outcome.started_s
         if late := [write for write in self._unfenced() if since_s <= write.acknowledged_s < outcome.ended_s]:
             yield Rule.FENCING, f"a former primary accepted {len(late)} writes, starting with {late[0]}"
+        effective_s = 0 if outcome.degraded_s is None else outcome.healed_s - outcome.degraded_s
+        if is_pair and effective_s <= DEGRADED_TIMEOUT_S:
+            yield Rule.EFFECT, f"it was in effect for {effective_s:.0f} s, so the step shows nothing"
         if outcome.error:
             yield Rule.RECOVERY, outcome.error
 
@@ -138,3 +157,9 @@ class History:
             began_s.setdefault(write.term, write.acknowledged_s)
         ended_s = {term: began_s[successor] for term, successor in pairwise(began_s)}
         return [write for write in writes if write.sent_s > ended_s.get(write.term, write.sent_s)]
+
+
+def _allowed_gap_s(action: Action | Pair) -> float:
+    if isinstance(action, Pair):
+        return DEGRADED_TIMEOUT_S
+    return UNINTERRUPTED_TIMEOUT_S if action in UNINTERRUPTED else RESUME_TIMEOUT_S

@@ -1,12 +1,13 @@
-"""The deployed instances of a campaign: their endpoints, placement and health."""
+"""The deployed instances of a campaign: their endpoints, placement and health, and the changes that steps share."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from http import HTTPStatus
 from itertools import product
 
 from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, REPLICA
 from tests.e2e.harness import probe, replication_probe
-from tests.e2e.harness.kube import Kube, Object
+from tests.e2e.harness.kube import Kube, KubeError, Object
 from tests.e2e.harness.leaks import secret_of
 from tests.e2e.harness.program import PulumiError, Stack
 from valkeyctl.dataplane.wait import Poll
@@ -29,7 +30,7 @@ class Instances:
         self.services = {name: ips[name if name == CLUSTER else f"{name}-rw"] for name in INSTANCES}
         self.primaries: dict[str, list[str]] = {}
 
-    def pods(self, selector: str = "") -> dict[str, Object]:
+    def pods(self, selector: str = "app.kubernetes.io/name!=valkey-backup") -> dict[str, Object]:
         """Return the Pods of servers and Sentinels by name."""
         return {pod["metadata"]["name"]: pod for pod in self.kube.items("pods", self.namespace, selector)}
 
@@ -37,12 +38,63 @@ class Instances:
         """Return the server Pods of one instance by name."""
         return self.pods(f"app.kubernetes.io/name=valkey,app.kubernetes.io/instance={instance}")
 
+    def server_uids(self) -> set[str]:
+        """Return the UIDs of the server Pods of all instances."""
+        return {pod["metadata"]["uid"] for name in INSTANCES for pod in self.servers(name).values()}
+
+    def primaries_of(self, shard: int) -> dict[str, str]:
+        """Return a primary of each instance, as of the last `wait_until_ready`. `shard` selects the cluster's."""
+        return {name: self.primaries[name][shard if name == CLUSTER else 0] for name in INSTANCES}
+
+    def replicas_of(self, shard: int) -> dict[str, str]:
+        """Return the replica with the lowest ordinal for each of `primaries_of`."""
+        replicas: dict[str, str] = {}
+        for name, primary in self.primaries_of(shard).items():
+            workload, _, ordinal = primary.rpartition("-")
+            replicas[name] = f"{workload}-{1 if ordinal == '0' else 0}"
+        return replicas
+
+    def residents(self, node: str) -> list[str]:
+        """Return the names of the Pods on a Kubernetes node."""
+        return [name for name, pod in self.pods().items() if pod["spec"].get("nodeName") == node]
+
     def locate(self, name: str) -> tuple[str, str]:
         """Return the Kubernetes node and the IP address of a Pod. Raises ConnectionError if it has none."""
         pod = self.kube.get("pods", self.namespace, name)
         if not pod or "podIP" not in pod["status"]:
             raise ConnectionError(f"{name} has no address")
         return pod["spec"]["nodeName"], pod["status"]["podIP"]
+
+    def toggle_size(self) -> None:
+        """Change the stack config from three shards to four and from two replicas to one, or back."""
+        shards, replicas = (4, 1) if self.stack.spec(CLUSTER)["shards"] == 3 else (3, 2)
+        self.stack.merge(CLUSTER, shards=shards)
+        for name in (FAILOVER, REPLICA):
+            self.stack.merge(name, replicas=replicas)
+
+    def request_switchover(self, shard: int, token: str) -> None:
+        """Request a switchover of each instance in the stack config. That pins the primary of the cluster's shard."""
+        self.stack.merge(CLUSTER, primaries={str(shard): int(self.replicas_of(shard)[CLUSTER][-1])})
+        for name in (FAILOVER, REPLICA):
+            self.stack.merge(name, switchover={"to": "any", "token": token})
+
+    def evict(self, names: Collection[str], timeout_s: float = RECOVERY_TIMEOUT_S) -> None:
+        """Evict each Pod as soon as its PodDisruptionBudget allows, and wait until all have terminated.
+
+        Raises KubeError if the API server rejects an eviction for another reason, and AssertionError at the timeout.
+        """
+        uids = {pod["metadata"]["uid"] for name, pod in self.pods().items() if name in names}
+        for _ in Poll("evictions", timeout_s, 1):
+            remaining = [pod["metadata"] for pod in self.pods().values() if pod["metadata"]["uid"] in uids]
+            if not remaining:
+                return
+            for name in (each["name"] for each in remaining if "deletionTimestamp" not in each):
+                try:
+                    self.kube.evict(self.namespace, name)
+                except KubeError as error:
+                    if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+                        raise
+        raise AssertionError(f"not all of {names} were evicted within {timeout_s} s")
 
     def wait_until_ready(self, *, spread: bool = False) -> None:
         """Wait until the probes and `valkeyctl status` find no fault. Raises AssertionError at the timeout.

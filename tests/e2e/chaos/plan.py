@@ -1,5 +1,6 @@
 """The actions of a campaign, and the sequence and specs that a seed selects."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
@@ -39,11 +40,50 @@ NODE_FAULTS = {Action.POWER_LOSS, Action.FREEZE_NODE, Action.ISOLATE_NODE, Actio
 SPEC_CHANGES = {Action.SETTINGS, Action.SWITCHOVER, Action.SCALE, Action.KILLED_SCALE, Action.KILLED_ROLLOUT}
 
 
+class Condition(StrEnum):
+    """A part that is slow or half broken. The method of `Conditions` with the same name imposes it."""
+
+    SLOW_LINK = "slow-link"
+    SLOW_VOLUME = "slow-volume"
+    FULL_VOLUME = "full-volume"
+    SLOW_API = "slow-api"
+    REJECTING_API = "rejecting-api"
+    REJECTING_SLICES = "rejecting-slices"
+    DEAD_KUBELET = "dead-kubelet"
+    SLOW_START = "slow-start"
+    THROTTLED_CPU = "throttled-cpu"
+
+
+VOLUME_CONDITIONS = {Condition.SLOW_VOLUME, Condition.FULL_VOLUME}
+
+
+class Event(StrEnum):
+    """A routine operation. `ROUTINES` has its implementation."""
+
+    NOTHING = "nothing"
+    DRAIN = "drain"
+    ROLLOUT = "rollout"
+    SWITCHOVER = "switchover"
+    SCALE = "scale"
+    BACKUP = "backup"
+
+
+@dataclass(frozen=True)
+class Pair:
+    """A routine event during a degraded condition. Together, they count as a single fault."""
+
+    condition: Condition
+    event: Event
+
+    def __str__(self) -> str:
+        return f"{self.condition}+{self.event}"
+
+
 @dataclass(frozen=True)
 class Step:
     """An action, and a number that selects its victims by role, because a replay may place the Pods differently."""
 
-    action: Action
+    action: Action | Pair
     target: int = 0
 
     def __str__(self) -> str:
@@ -59,11 +99,28 @@ class Step:
         """The instance whose primary selects the Kubernetes node. The cluster has a primary on every node."""
         return (REPLICA, FAILOVER)[self.target % 2]
 
+    @property
+    def degrades_primaries(self) -> bool:
+        """Whether the victims of a condition are the primaries, rather than one replica of each."""
+        return self.target % 12 < 6
+
 
 def parse_step(text: str) -> Step:
-    """Parse `action` or `action:target`. Raises ValueError."""
-    action, _, target = text.partition(":")
-    return Step(Action(action), int(target or 0))
+    """Parse `action[:target]`, `condition+event[:target]` or `pair:seed`. Raises ValueError."""
+    name, _, number = text.partition(":")
+    if name == "pair":
+        return pair_of(int(number))
+    condition, plus, event = name.partition("+")
+    action = Pair(Condition(condition), Event(event)) if plus else Action(name)
+    return Step(action, int(number or 0))
+
+
+def pair_of(seed: int) -> Step:
+    """Return a pair and a target that depend only on `seed`."""
+    random = Random(seed)  # noqa: S311 - must be reproducible
+    condition = list(Condition)[int(len(Condition) * random.random())]
+    event = list(Event)[int(len(Event) * random.random())]
+    return Step(Pair(condition, event), int(12 * random.random()))
 
 
 def steps_of(seed: int) -> list[Step]:
@@ -73,15 +130,27 @@ def steps_of(seed: int) -> list[Step]:
     return [Step(action, int(6 * random.random())) for action in sorted(Action, key=lambda _: random.random())]
 
 
-def specs_of(seed: int) -> dict[str, dict[str, Any]]:
-    """Return specs with default timeouts and scheduling. Even seeds have volumes, and multiples of 3 run Valkey 8.1."""
-    common = {
+def replay_of(seed: int, steps: Sequence[Step], count: int) -> Sequence[Step]:
+    """Return the first `count` steps, or all if the specs would otherwise differ."""
+    return steps[:count] if specs_of(seed, steps[:count]) == specs_of(seed, steps) else steps
+
+
+def specs_of(seed: int, steps: Sequence[Step]) -> dict[str, dict[str, Any]]:
+    """Return specs with default timeouts and scheduling. Even seeds have volumes, and multiples of 3 run Valkey 8.1.
+
+    Volumes and a backup destination are added if a pair among `steps` needs them.
+    """
+    pairs = [step.action for step in steps if isinstance(step.action, Pair)]
+    common: dict[str, Any] = {
         "version": "9.1" if seed % 3 else "8.1",
         "resources": {"requests": {"cpu": "100m", "memory": "32Mi"}, "limits": {"memory": "128Mi"}},
         # Only the keys that create memory pressure have a TTL, so the history is never evicted.
         "config": {"maxmemory-policy": "volatile-lru"},
-        **({} if seed % 2 else {"persistence": {"size": "1Gi", "reclaimPolicy": "Delete"}}),
     }
+    if seed % 2 == 0 or any(pair.condition in VOLUME_CONDITIONS for pair in pairs):
+        common["persistence"] = {"size": "1Gi", "reclaimPolicy": "Delete"}
+    if any(pair.event is Event.BACKUP for pair in pairs):
+        common["backup"] = {"destination": {"pvc": {"size": "1Gi"}}}
     sentinel = {"resources": replication.sentinel_section()["resources"]}
     return {
         CLUSTER: sandbox.small(automaticSwitchover=True, **common),

@@ -15,4 +15,4 @@ COVERED = {Action.SETTINGS, Action.SWITCHOVER, Action.SCALE, Action.KILL_SERVER,
 @pytest.mark.timeout(2700)
 @pytest.mark.usefixtures("repaired")
 def test_guarantees_hold(sandbox: Sandbox) -> None:
-    assert Campaign(sandbox, SEED).run([step for step in steps_of(SEED) if step.action not in COVERED]) == []
+    assert Campaign(sandbox, SEED, [step for step in steps_of(SEED) if step.action not in COVERED]).run() == []

@@ -3,7 +3,7 @@
 from tests.e2e.chaos.history import History
 from tests.e2e.chaos.plan import INSTANCES, SPEC_CHANGES
 
-WIDTH, LEFT, RIGHT, TOP, LANE = 1000, 70, 60, 130, 56
+WIDTH, LEFT, RIGHT, TOP, LANE = 1000, 70, 60, 170, 56
 BOTTOM = TOP + LANE * len(INSTANCES)
 MIN_GAP_S = 1
 FAULT, CHANGE, GAP, LOST, VIOLATION = "#fbe3c0", "#d5e6f7", "#333333", "#8a3ffc", "#d00000"
@@ -29,7 +29,7 @@ def render(history: History, title: str) -> str:
         left, action = x(outcome.started_s), outcome.step.action
         shapes.append(_box(left, x(outcome.healed_s), TOP, BOTTOM - TOP, CHANGE if action in SPEC_CHANGES else FAULT))
         color = VIOLATION if any(history.violations(outcome)) else GAP
-        labels.append(_text(left + 6, TOP - 4, action, color, f'transform="rotate(-60 {left + 6:.0f} {TOP - 4})"'))
+        labels.append(_text(left + 6, TOP - 4, str(action), color, f'transform="rotate(-60 {left + 6:.0f} {TOP - 4})"'))
         for name, y in lanes.items():
             gaps = [(start, end) for start, end in history.gaps(outcome, name) if end - start > MIN_GAP_S]
             shapes += [_box(x(start), x(end), y - 6, 12, GAP) for start, end in gaps]

@@ -285,7 +285,7 @@ class Stack:
         """Run `pulumi cancel` to release the backend lock, which is the documented step after a killed update."""
         return self.run("cancel", "--yes", stack=True)
 
-    def valkeyctl(self, *arguments: str) -> str:
+    def valkeyctl(self, *arguments: str, timeout_s: float = UP_TIMEOUT_S) -> str:
         """Run `python -m valkeyctl` and return its stdout. Raises PulumiError if it fails."""
         result = subprocess.run(
             [sys.executable, "-m", "valkeyctl", *arguments],
@@ -294,7 +294,7 @@ class Stack:
             capture_output=True,
             text=True,
             check=False,
-            timeout=UP_TIMEOUT_S,
+            timeout=timeout_s,
         )
         if result.returncode:
             raise PulumiError(f"valkeyctl {' '.join(arguments)} exited with {result.returncode}: {result.stderr}")

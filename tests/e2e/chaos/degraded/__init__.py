@@ -1,0 +1,1 @@
+"""The steps of a campaign that pair a degraded condition with a routine event."""
