@@ -28,6 +28,7 @@ from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import redirect_count
 from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.client import SHORT_WRITE_TIMEOUT_S
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import path_of, terminating
 from valkeyctl.kube.labels import FAILOVER, STILL_SERVING_ANNOTATION
@@ -35,7 +36,7 @@ from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.storage import has_claim
 
 QUERY_S = 1.0
-"""Seconds between queries to the API server, and the timeout of each request."""
+"""Seconds between queries to the API server, and the timeout of each."""
 LAST_COPY_POLL_S = 0.25
 UNRESPONSIVE_S = 5.0
 """Seconds to wait initially for an unresponsive server. After that, its last response stands for its state."""
@@ -206,7 +207,7 @@ class LastCopyGuard:
             return False
         try:
             path = path_of("v1", "pods", env.namespace, env.pod)
-            self._local.api().with_timeout(QUERY_S).merge(
+            self._local.api().with_timeout(SHORT_WRITE_TIMEOUT_S).merge(
                 path, {"metadata": {"annotations": {STILL_SERVING_ANNOTATION: text}}}
             )
         except ValkeyctlError as error:

@@ -33,6 +33,10 @@ from valkeyctl.kube.labels import MANAGER
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 10.0
+#: The timeout of a write that must not block for long. An unreachable fail-open webhook delays each one by seconds.
+SHORT_WRITE_TIMEOUT_S = 4.0
+#: The timeout of a patch of a Lease. The API server repeats it, with its admission, until no renewal intervenes.
+LEASE_PATCH_TIMEOUT_S = 30.0
 PAGE_SIZE = 500
 METADATA_ONLY = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 _RETRY_INTERVAL_S = 0.25

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.model import Member, member_of_host, pod_name
-from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.client import LEASE_PATCH_TIMEOUT_S, Api
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, timestamp
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REPLICA, instance_labels, primary_lease_name
@@ -251,7 +251,9 @@ def _with_annotations(lease: PrimaryLease, changes: Mapping[str, str | None]) ->
 
 
 def _annotate(api: Api, namespace: str, instance: str, name: str, value: str | None) -> None:
-    api.merge(primary_lease_path(namespace, instance), {"metadata": {"annotations": {name: value}}})
+    path = primary_lease_path(namespace, instance)
+    if annotation_of(api.get(path), name) != (value or ""):
+        api.with_timeout(LEASE_PATCH_TIMEOUT_S).merge(path, {"metadata": {"annotations": {name: value}}})
 
 
 def _parse_identity(identity: str, instance: str) -> HolderIdentity | None:

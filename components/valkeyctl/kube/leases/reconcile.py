@@ -21,7 +21,7 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.dataplane.operation import SILENT, Operation
-from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.client import LEASE_PATCH_TIMEOUT_S, Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, KubeError, LeaseHeldError
 from valkeyctl.kube.api.objects import Object, age_s, annotation_of, path_of, timestamp
 from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
@@ -41,7 +41,7 @@ _MAX_TRUSTED_DURATION_S = 60.0
 _RESUME_REMEDY = "Run `pulumi up` again; it resumes where it stopped."
 #: The timeout of a renewal, as a fraction of the Lease duration. A connection that a NAT or VPN silently dropped never
 #: responds, and a retry must fit in before the Lease expires.
-_RENEWAL_TIMEOUT_FRACTION = 0.4
+_RENEWAL_TIMEOUT_FRACTION = 0.45
 #: The clock skew between machines that `held_by` tolerates.
 _MAX_CLOCK_SKEW_S = 60.0
 
@@ -61,12 +61,13 @@ class LockTiming:
     duration_s: int = 10
     heartbeat_s: float = 2.5
     wait_s: float = 6.0
-    agent_wait_s: float = 20.0
+    agent_wait_s: float = 40.0
     poll_s: float = 0.2
 
 
-#: An agent renews often, to notice a release request quickly. Its Lease is short because its node may be lost.
-AGENT_TIMING = LockTiming(duration_s=6, heartbeat_s=0.8)
+#: An agent renews often, to notice a release request quickly. Its Lease is short because its node may be lost, but
+#: outlasts two slow writes and the heartbeat between them.
+AGENT_TIMING = LockTiming(duration_s=8, heartbeat_s=0.8)
 
 
 @dataclass(frozen=True)
@@ -232,7 +233,8 @@ def acquire(
                 return Lease(api, claim, body, sent_at)
             if is_held_by_agent(current) and _requester_of(current) != claim.holder.identity:
                 request_patch = {"metadata": {"annotations": {RELEASE_REQUEST_ANNOTATION: claim.holder.identity}}}
-                observer.record_own_write(current, api.merge(claim.path, request_patch))
+                requested = api.with_timeout(LEASE_PATCH_TIMEOUT_S).merge(claim.path, request_patch)
+                observer.record_own_write(current, requested)
         except ApiConflictError:
             continue  # Another process wrote first. Read the Lease again.
         except ApiNotFoundError as error:

@@ -260,6 +260,7 @@ class LeaseController(Routing):
                 writable_until=self.fence.until,
                 renewed_at=client.renewed_at,
                 tried_at=client.tried_at,
+                write_s=client.write_s,
                 failsafe_requested_at=self._failsafe_at,
                 switchover_since=client.switchover_since,
                 api_reachable_since=client.api_reachable_since,
@@ -269,6 +270,7 @@ class LeaseController(Routing):
                 min_replicas=state.min_replicas,
                 acked_at=self._acked_at,
                 lease_write_in_flight=client.busy,
+                is_starting_switchover=client.is_starting_switchover,
                 retired=self._retired,
                 in_sync=self.in_sync,
                 candidates=self._persisted.candidates,
@@ -455,7 +457,13 @@ class LeaseController(Routing):
             previous_holder=self.me if action.stay_primary else None,
             duration_s=self.timing.duration_s,
         )
-        self._lease_client.submit(LeaseWrite(body))
+
+        def transferred(sent_at: float, _written: PrimaryLease) -> None:
+            # As after a renewal, every member waits for a full duration from when it reads this write.
+            if action.stay_primary:
+                self.fence.extend(sent_at + self.timing.hard_s)
+
+        self._lease_client.submit(LeaseWrite(body, transferred, starts_switchover=action.stay_primary))
 
     def _request_failsafe(self, lease_state: LeaseState) -> None:
         """Extend the deadline without the API server if every other candidate promises not to take over.
@@ -469,9 +477,7 @@ class LeaseController(Routing):
         granted = [statuses[member].failsafe_granted_s if member in statuses else 0.0 for member in others]
         shortest_s = min(granted, default=self.timing.failsafe_s)
         if shortest_s > KILL_MARGIN_S:
-            with self.fence.lock:
-                if self.fence.until is not None:  # The fence may have been disarmed in the meantime.
-                    self.fence.arm(requested_at + shortest_s - KILL_MARGIN_S)
+            self.fence.extend(requested_at + shortest_s - KILL_MARGIN_S)
             return
         silent = ", ".join(
             str(peer) for peer in sorted(others) if peer not in statuses or statuses[peer].failsafe_granted_s <= 0

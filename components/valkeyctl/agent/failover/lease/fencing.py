@@ -46,6 +46,8 @@ CLOCK_DRIFT_S = 0.5
 """Seconds that other members wait beyond the Lease duration, because clocks run at slightly different speeds."""
 MIN_REMAINING_S = 0.75
 """Minimum seconds that must remain before the soft deadline for a server to be promoted."""
+MIN_WRITE_TIMEOUT_S, MAX_WRITE_TIMEOUT_S = 2.0, 15.0
+"""The range of `Timing.write_timeout_s`. The maximum is below the heartbeat of the thread that writes."""
 
 
 @dataclass(frozen=True)
@@ -71,6 +73,11 @@ class Timing:
     def hard_s(self) -> float:
         """Return the hard deadline, at which watchdog.sh kills the server."""
         return self.duration_s - KILL_MARGIN_S
+
+    @property
+    def write_timeout_s(self) -> float:
+        """Return the timeout of a write of the Lease. A renewal and the next one must end before the soft deadline."""
+        return min(MAX_WRITE_TIMEOUT_S, max(MIN_WRITE_TIMEOUT_S, self.soft_s / 2))
 
     @property
     def failsafe_s(self) -> float:
@@ -129,6 +136,12 @@ class Fence:
                 return
             self._until = until
             self._write(_ALONE if until == NO_DEADLINE else f"{_PRIMARY} {int(until * 100)}")
+
+    def extend(self, until: float) -> None:
+        """Move the deadline as `arm` does, unless the fence has been disarmed."""
+        with self.lock:
+            if self._until is not None:
+                self.arm(until)
 
     def disarm(self) -> None:
         """Disarm the fence. The caller must know that the server accepts no writes and is not about to. Idempotent."""

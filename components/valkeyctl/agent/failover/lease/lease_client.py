@@ -30,8 +30,8 @@ from valkeyctl.kube.leases.primary import (
 )
 from valkeyctl.kube.records.desired_state import read_desired_state
 
-API_TIMEOUT_S = 2.0
-"""Timeout of one request to the API server, in seconds."""
+READ_TIMEOUT_S = 2.0
+"""Timeout of a read, in seconds. It is short, because a queued write waits for it."""
 POLL_S = 0.5
 """Seconds between reads of a Lease whose renewal is overdue."""
 IDLE_INTERVAL_S = 5.0
@@ -48,11 +48,13 @@ class LeaseWrite:
             Lease has changed since.
         done: Called on success with the time just before the request was sent, and the written Lease.
         is_renewal: Whether this Pod holds the Lease already, and keeps it.
+        starts_switchover: Whether this Pod passes the Lease on, while its server remains the primary.
     """
 
     body: Object
     done: Callable[[float, PrimaryLease], None] = lambda _sent_at, _written: None
     is_renewal: bool = False
+    starts_switchover: bool = False
 
 
 class LeaseClient:
@@ -85,6 +87,7 @@ class LeaseClient:
         self.api_reachable_since = float("-inf")
         self.renewed_at = float("-inf")
         self.tried_at = float("-inf")
+        self.write_s = 0.0
         self.rolled_back_until = float("-inf")
         self._polled_at = float("-inf")
         self._other_renewed_at: float | None = None
@@ -104,9 +107,15 @@ class LeaseClient:
         return self._now() - self.last_response_at < self._max_gap_s
 
     @property
+    def is_starting_switchover(self) -> bool:
+        """Return whether the write that starts a switchover is in flight."""
+        write = self._pending
+        return write is not None and write.starts_switchover
+
+    @property
     def _max_gap_s(self) -> float:
         """Return the longest normal gap between responses, in seconds. Even an idle Lease is polled."""
-        return max(IDLE_INTERVAL_S, 1.5 * self.timing.renew_s) + API_TIMEOUT_S + POLL_S
+        return max(IDLE_INTERVAL_S, 1.5 * self.timing.renew_s) + READ_TIMEOUT_S + POLL_S
 
     def _record_response(self) -> None:
         now = self._now()
@@ -217,7 +226,7 @@ class LeaseClient:
         if write.is_renewal:
             counters.LEASE_RENEWALS.inc()
         try:
-            obj = api.replace(self._path, write.body)
+            obj = api.with_timeout(self.timing.write_timeout_s).replace(self._path, write.body)
         except (ApiConflictError, ApiInvalidError):
             # The Lease was modified, deleted or recreated since it was read.
             if write.is_renewal:
@@ -228,6 +237,7 @@ class LeaseClient:
                 counters.LEASE_RENEWAL_ERRORS.inc()
             self._failed(error)
         else:
+            self.write_s = min(self._now() - sent_at, self.timing.write_timeout_s)
             self.update_cache(obj)
             write.done(sent_at, parse_primary_lease(obj, self._env.instance))
 
@@ -252,7 +262,12 @@ class LeaseClient:
                 self.rolled_back_until = now + max(last.expiry_s, current.expiry_s)
                 self._log.warning(SOURCE, "accepting an older Lease resourceVersion: the API server was rolled back")
             is_target = lease.holder == self.me and lease.previous_holder is not None
-            same = last is not None and last.lease.previous_holder == lease.previous_holder
+            # The same holder may have taken the Lease back, and transferred it again, between two reads.
+            same = (
+                last is not None
+                and last.lease.previous_holder == lease.previous_holder
+                and last.lease.transitions == lease.transitions
+            )
             if not is_target:
                 self.switchover_since = None
             elif not same or not self.switchover_since:
@@ -265,7 +280,7 @@ class LeaseClient:
     def _connected(self) -> Api | None:
         if self._api is None:
             try:
-                self._api = self._local.api().with_timeout(API_TIMEOUT_S)
+                self._api = self._local.api().with_timeout(READ_TIMEOUT_S)
             except KubeError as error:
                 self._failed(error)
         return self._api

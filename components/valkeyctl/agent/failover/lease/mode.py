@@ -31,6 +31,8 @@ BUSY_INTERVAL_S, IDLE_INTERVAL_S = 0.1, 0.5
 """Seconds between passes of the HA loop while an action is in progress, and while idle."""
 NO_REPLICA_TIMEOUT_S = 1.0
 """Seconds that a stopping primary waits for an in-sync replica before it gives up the switchover."""
+MAX_OVERTIME_S = 7.0
+"""Seconds by which slow writes of the Lease may prolong the switchover of a stopping primary."""
 DEMOTE_TIMEOUT_S = 5.0
 """Seconds for which the demotion of a busy server is retried before shutdown."""
 RETIRE_TIMEOUT_S = 2.0
@@ -126,9 +128,12 @@ class LeaseFailover(FailoverMode):
         """
         began_at = time.monotonic()
         was_primary = False
-        for _ in Poll("the switchover", deadline - began_at, BUSY_INTERVAL_S / 2):
+        for _ in Poll("the switchover", deadline + MAX_OVERTIME_S - began_at, BUSY_INTERVAL_S / 2):
             now = time.monotonic()
             state = self._monitor.refresh(POLL_TIMEOUT_S)
+            # The transfer and the target's own write precede the switchover of the servers.
+            if now > deadline + 2 * self._lease_client.write_s and not state.is_replica:
+                break
             if state.phase is ServerPhase.UNRESPONSIVE and self._controller.fence.until is not None:
                 continue
             if not state.serving:

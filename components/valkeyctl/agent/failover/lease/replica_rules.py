@@ -63,7 +63,7 @@ def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> 
 def _without_serving(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec, peers: PeerStatuses) -> Action:
     """Decide for a holder whose server is neither a primary nor a settled replica, as when it is down or blocked."""
     if _is_blocked_only_copy(state, peers):
-        renewal_due = state.is_due(RETRY_S if state.tried_at > state.renewed_at else state.timing.renew_s)
+        renewal_due = state.is_due(RETRY_S if state.tried_at > state.renewed_at else state.renew_s)
         return HoldLease() if renewal_due else Idle("keeping the Lease: the unresponsive server has the only copy")
     if state.own.held and not state.rolled_back:
         return _transfer_after_exit(state, lease, spec, peers)
@@ -96,7 +96,7 @@ def _await_switchover(state: LeaseState, previous: HolderIdentity) -> Action:
     )
     if previous == state.retired or previous_has_expired:
         return HoldLease("the previous holder can no longer write") if state.is_due(RETRY_S) else Idle()
-    if state.writable_until is not None and not state.is_due(state.timing.renew_s):
+    if state.writable_until is not None and not state.is_due(state.renew_s):
         return Idle()
     if state.peers is None:
         return QueryPeers()

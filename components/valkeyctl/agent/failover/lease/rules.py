@@ -36,7 +36,7 @@ It starts when less than the fraction `FAILSAFE_AT` of `Timing.soft_s` remains, 
 seconds.
 """
 TARGET_READY_S = 3.0
-"""Seconds that a switchover target has to arm its fence before the primary takes the Lease back."""
+"""Seconds that a switchover target has to arm its fence, besides its write, before the primary takes the Lease back."""
 ACK_TOLERANCE_S = 3.0
 """Seconds of tolerance for treating replicas as disconnected together.
 
@@ -141,15 +141,20 @@ def renew(state: LeaseState) -> Action:
             return transfer
         # Renew early until `last_primary` names this member: it is the only record that this server accepted writes.
         unrecorded = state.lease is not None and state.lease.last_primary != state.me.member
-        interval_s = RETRY_S if failing or unrecorded else state.timing.renew_s
+        interval_s = RETRY_S if failing or unrecorded else state.renew_s
         if state.writable_until is None or state.is_due(interval_s):
             return HoldLease()
-    if (
-        0 < state.remaining_s < FAILSAFE_AT * state.timing.soft_s
-        and state.now - state.failsafe_requested_at >= FAILSAFE_INTERVAL_S
-    ):
-        return RequestFailsafe()
-    return Idle()
+    return RequestFailsafe() if _needs_failsafe(state) else Idle()
+
+
+def _needs_failsafe(state: LeaseState) -> bool:
+    """Return whether the holder should request failsafe grants now."""
+    if state.remaining_s <= 0 or state.now - state.failsafe_requested_at < FAILSAFE_INTERVAL_S:
+        return False
+    is_deadline_near = state.remaining_s < FAILSAFE_AT * state.timing.soft_s
+    # Two more slow writes follow the transfer, and no peer grants anything once the Lease names the target.
+    is_transfer_slow = state.is_starting_switchover and state.now - state.tried_at >= FAILSAFE_INTERVAL_S
+    return is_deadline_near or is_transfer_slow
 
 
 def _start_switchover(state: LeaseState) -> Action | None:
@@ -168,7 +173,7 @@ def _start_switchover(state: LeaseState) -> Action | None:
     if not any_target and not disk_fails and requested not in state.in_sync:
         return None
     if state.remaining_s < state.timing.soft_s / 2:
-        # Renew first: this member cannot extend its deadline while the Lease names the switchover target.
+        # Renew first: the transfer must end before the deadline.
         return HoldLease() if state.is_due(RETRY_S) else None
     if state.peers is None:
         return QueryPeers()
@@ -221,7 +226,7 @@ def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
     peer = state.peers.get(target.member)
     if peer is not None and peer.identity == target and peer.writable_s > 0 and not failed:
         return SwitchToHolder(target.member)
-    if (failed or state.age_s > TARGET_READY_S) and state.is_due(RETRY_S):
+    if (failed or state.age_s > TARGET_READY_S + state.write_s) and state.is_due(RETRY_S):
         return HoldLease("the switchover did not complete")
     return Idle("delaying switchover: the target is not ready yet")
 

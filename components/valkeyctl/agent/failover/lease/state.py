@@ -160,6 +160,7 @@ class LeaseState:
         writable_until: The fence's hard deadline; None if the server may not accept writes.
         renewed_at: When the last successful renewal was sent.
         tried_at: When the last write of the Lease was attempted.
+        write_s: The seconds that the last successful write of the Lease took.
         failsafe_requested_at: When failsafe grants were last requested.
         switchover_since: When the Lease was first read with this member as the target of the current switchover.
         api_reachable_since: Since when the API server has been reachable.
@@ -170,6 +171,7 @@ class LeaseState:
         min_replicas: The local server's `min-replicas-to-write`.
         acked_at: When each replica last acknowledged its offset to the local server.
         lease_write_in_flight: Whether a write of the Lease is in flight.
+        is_starting_switchover: Whether that write transfers the Lease to the target of a switchover.
         retired: The last holder identity that a peer has given up for good.
         peers: The statuses that the peers just returned; None if they have not been queried.
         in_sync: The replicas that were in sync when the local server was last observed as the primary.
@@ -195,6 +197,7 @@ class LeaseState:
     writable_until: float | None = None
     renewed_at: float = float("-inf")
     tried_at: float = float("-inf")
+    write_s: float = 0.0
     failsafe_requested_at: float = float("-inf")
     switchover_since: float | None = None
     api_reachable_since: float = float("-inf")
@@ -204,6 +207,7 @@ class LeaseState:
     min_replicas: int = 0
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     lease_write_in_flight: bool = False
+    is_starting_switchover: bool = False
     retired: HolderIdentity | None = None
     peers: Mapping[Member, LeaseSection] | None = None
     in_sync: frozenset[Member] = field(default_factory=frozenset[Member])
@@ -264,6 +268,14 @@ class LeaseState:
     def remaining_s(self) -> float:
         """Return the seconds until the soft deadline; 0 if the fence is not armed."""
         return 0.0 if self.writable_until is None else self.writable_until - DEMOTE_MARGIN_S - self.now
+
+    @property
+    def renew_s(self) -> float:
+        """Return the interval between renewals.
+
+        Slow renewals leave a pause. Without it, each would win against a switchover request that is just as slow.
+        """
+        return max(self.timing.renew_s, self.write_s + RETRY_S)
 
     def is_due(self, every_s: float) -> bool:
         """Return whether no write of the Lease is in flight and the last attempt was at least `every_s` seconds ago."""

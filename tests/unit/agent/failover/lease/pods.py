@@ -105,18 +105,23 @@ class Api:
 
     world: World
     by: Member
+    clock: Clock
+    timeout_s: float = 10.0
 
-    def with_timeout(self, _answer_s: float) -> Api:
-        return self
+    def with_timeout(self, timeout_s: float) -> Api:
+        return Api(self.world, self.by, self.clock, timeout_s)
 
     def find(self, path: str) -> dict[str, Any] | None:
-        self.world.waits_for_api(self.by)
+        self.world.waits_for_api(self.by, self.timeout_s)
         if path == DESIRED_STATE_PATH:
             return {"data": {KEY: render_desired_state(self.world.desired_state)}}
         return self.world.lease or None
 
     def replace(self, _path: str, body: dict[str, Any]) -> dict[str, Any]:
-        outcome = self.world.waits_for_api(self.by, body)
+        self.clock.behind_s = 0.0
+        if self.world.write_s > self.timeout_s or self.by in self.world.cut_from_api:
+            raise ApiUnreachableError("no answer")
+        outcome = self.world.waits_for_api(self.by, self.timeout_s, body)
         if outcome == "lost":
             raise ApiUnreachableError("no answer")
         written = self.world.put(body)
@@ -132,9 +137,10 @@ class Clock:
 
     world: World
     member: Member
+    behind_s: float = 0.0
 
     def now(self) -> float:
-        return self.world.now
+        return self.world.now - self.behind_s
 
     def sleep(self, _seconds: float) -> None:
         self.world.pass_time(TICK_S, frozen=self.member)
@@ -205,7 +211,8 @@ class Pod:
         self.environment = Environment(pod_name("t", self.member), "n", "t", "", "", self.member, run=self.run)
         self.log = Log(to=self.output)
         local: Any = self
-        clock: Any = Clock(world, self.member)
+        self.clock = Clock(world, self.member)
+        clock: Any = self.clock
         network: Any = Peers(world, self.member)
         self.lease_client = LeaseClient(local, self.me, Timing(world.durations[self.member.ordinal]), clock)
         self.controller = LeaseController(
@@ -215,7 +222,7 @@ class Pod:
         self.monitor.refresh(0)
 
     def api(self) -> Api:
-        return Api(self.world, self.member)
+        return Api(self.world, self.member, self.clock)
 
     def connect(self) -> Link:
         return Peers(self.world, self.member).connect_to(self.member)
@@ -256,7 +263,7 @@ class Pod:
             if not self.in_request:
                 self.busy, self.in_request = False, True
                 try:
-                    self.lease_client.step()
+                    self._step_lease_client()
                 finally:
                     self.in_request = False
                 if self.busy or not self.awake:
@@ -265,6 +272,17 @@ class Pod:
             self.controller.run_pass()
         finally:
             self.busy = False
+
+    def _step_lease_client(self) -> None:
+        """Run a slow write when it ends, with the clock set back to its start, so that writes can overlap."""
+        client = self.lease_client
+        if client.busy:
+            is_cut_off = self.member in self.world.cut_from_api
+            takes_s = client.timing.write_timeout_s if is_cut_off else self.world.write_s
+            if self.world.now < client.tried_at + takes_s:
+                return
+            self.clock.behind_s = takes_s
+        client.step()
 
     def watchdog(self) -> None:
         """Simulate watchdog.sh: kill a primary whose fence expired, as late as the script could."""

@@ -19,6 +19,7 @@ FAULTS = (
     "force delete",
     "cut api",
     "restore api",
+    "slow api",
     "cut pair",
     "cut off",
     "restore pairs",
@@ -45,6 +46,8 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
             world.cut_from_api.add(member)
         case "restore api":
             world.cut_from_api.clear()
+        case "slow api":
+            world.write_s = amount / 6
         case "cut pair":
             world.cuts.add(frozenset((member, other)))
         case "cut off":

@@ -64,6 +64,8 @@ class World:
         self.root = Path(tempfile.mkdtemp(prefix="lease-failover-"))
         self.random = random.Random(seed)  # noqa: S311 - not used for secrets
         self.pause_probability = 0.0
+        self.write_s = 0.0
+        """Seconds that the API server takes before it applies or rejects a write of an agent."""
         self.spec = ReplicationSpec("t", members - 1, formed=True, persistent=persistent)
         self.persistent = persistent
         self.desired_state = group_state("o", "t", "replica", members - 1, automatic_failover_s=DURATION_S)
@@ -137,7 +139,7 @@ class World:
         if self._depth < 3 and self.random.random() < self.pause_probability:
             self.pass_time(self.random.choice((0.3, 2.0, 6.0, 9.4, 11.0, 25.0)), frozen=member)
 
-    def waits_for_api(self, member: Member, body: dict[str, Any] | None = None) -> str:
+    def waits_for_api(self, member: Member, timeout_s: float, body: dict[str, Any] | None = None) -> str:
         """Choose the outcome of an API request. `body` is given for a write.
 
         Returns:
@@ -147,7 +149,7 @@ class World:
             ApiUnreachableError: The member is cut off from the API server, or a read gets no response.
         """
         if member in self.cut_from_api:
-            self.wait_in_request(2.0)
+            self.wait_in_request(timeout_s)
             raise ApiUnreachableError("no answer")
         if self._depth < 3 and self.random.random() < self.pause_probability:
             outcome = self.random.choice(("slow", "lost", "late"))
@@ -155,7 +157,7 @@ class World:
                 self.delayed.append((self.now + self.random.choice((1.0, 5.0, 12.0, 30.0)), body))
             if outcome == "slow":
                 return outcome
-            self.wait_in_request(2.0)
+            self.wait_in_request(timeout_s)
             if outcome == "lost" and body is not None and self.random.random() < 0.5:
                 self._try_put(body)
             if body is None:
@@ -379,7 +381,8 @@ class World:
         self.cuts |= {frozenset((member, other)) for other in self.pods if other != member}
 
     def heal(self) -> None:
-        """Clear partitions, freezes, full disks and random pauses."""
+        """Clear partitions, freezes, full disks, slow writes and random pauses."""
+        self.write_s = 0.0
         self.pause_probability = 0.0
         self.cut_from_api.clear()
         self.cuts.clear()
