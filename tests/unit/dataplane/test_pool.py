@@ -14,6 +14,7 @@ from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import steps
+from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer, translate_error, translating_errors
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.connection.tls import Certificates
@@ -59,6 +60,25 @@ def test_fan_out_abandons_slow_tasks_without_delaying_others() -> None:
     release.set()
     assert results == {key: "late" if key < 2 else "done" for key in range(8)}
     assert sorted(timed_out) == [0, 1]
+
+
+def test_connecting_does_not_use_up_the_timeout_of_the_work() -> None:
+    results = fan_out([1], str, max_parallel=1, timeout_s=0.3, on_timeout=hex, connect=lambda _: time.sleep(0.4))
+    assert results == {1: "1"}
+
+
+def test_work_is_not_started_after_connecting_has_timed_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "CONNECT_TIMEOUT_S", 0.2)
+    release, threads, started = threading.Event(), list[threading.Thread](), list[int]()
+
+    def connect(_key: int) -> None:
+        threads.append(threading.current_thread())
+        release.wait(LONG_WAIT_S)
+
+    results = fan_out([1], started.append, max_parallel=1, timeout_s=0.1, on_timeout=lambda _: "late", connect=connect)
+    release.set()
+    threads[0].join(TIMEOUT_S)
+    assert (results, started) == ({1: "late"}, [])
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,9 @@ from valkeyctl.dataplane.view import Absent, Observation, Unreachable, Unreachab
 TIMEOUT_S = 2.0
 #: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
 STATUS_TIMEOUT_S = 4.0
+#: The limit for opening a connection. A port-forward with TLS and AUTH takes five round trips or more. The pool's
+#: timeout applies to each of them, so a server that does not respond is detected sooner.
+CONNECT_TIMEOUT_S = 8.0
 MAX_PARALLEL = 32
 
 Key = TypeVar("Key")
@@ -33,57 +36,88 @@ def fan_out(
     max_parallel: int,
     timeout_s: float,
     on_timeout: Callable[[Key], Result],
+    connect: Callable[[Key], Result | None] | None = None,
 ) -> Mapping[Key, Result]:
     """Call `work(key)` for every key, at most `max_parallel` at a time, and return the results in key order.
 
     `work` must not raise. Each call has `timeout_s` from its own start. After that, its result is `on_timeout(key)`
     and its daemon thread is abandoned, so one unresponsive server delays neither the other calls nor process exit.
     `on_timeout` should unblock that thread, e.g. by closing its connection.
+
+    `connect(key)` runs first, with its own limit of at least `CONNECT_TIMEOUT_S`. If it times out or returns a result
+    other than None, `work(key)` is not called.
     """
-    wanted = list(keys)
-    waiting = deque(wanted)
-    started = dict[Key, float]()
-    done = dict[Key, Result]()
-    lock = threading.Condition()
+    return _FanOut(list(keys), work, timeout_s, on_timeout, connect).run(max_parallel)
 
-    def worker() -> None:
+
+@dataclass
+class _FanOut(Generic[Key, Result]):
+    """The state that the threads of one `fan_out` share."""
+
+    keys: list[Key]
+    work: Callable[[Key], Result]
+    timeout_s: float
+    on_timeout: Callable[[Key], Result]
+    connect: Callable[[Key], Result | None] | None
+
+    def __post_init__(self) -> None:
+        self._waiting = deque(self.keys)
+        self._deadlines: dict[Key, float] = {}
+        self._done: dict[Key, Result] = {}
+        self._lock = threading.Condition()
+
+    def run(self, max_parallel: int) -> Mapping[Key, Result]:
+        for _ in range(min(max_parallel, len(self.keys))):
+            self._start_worker()
+        with self._lock:
+            while len(self._done) < len(self.keys):
+                # A call that starts during the wait has its deadline no earlier than `timeout_s` from now.
+                remaining_s = (deadline - time.monotonic() for deadline in self._deadlines.values())
+                self._lock.wait(max(0.001, min([self.timeout_s, *remaining_s])))
+                self._abandon_overdue()
+        return {key: self._done[key] for key in self.keys}
+
+    def _abandon_overdue(self) -> None:
+        now = time.monotonic()
+        for key in [key for key, deadline in self._deadlines.items() if now >= deadline]:
+            self._done[key] = self.on_timeout(key)
+            del self._deadlines[key]
+            if self._waiting:
+                self._start_worker()
+
+    def _start_worker(self) -> None:
+        threading.Thread(target=self._run_worker, daemon=True).start()
+
+    def _run_worker(self) -> None:
         while True:
-            with lock:
-                if not waiting:
+            with self._lock:
+                if not self._waiting:
                     return
-                key = waiting.popleft()
-                started[key] = time.monotonic()
-            result = work(key)
-            with lock:
-                if key in done:  # timed out, and another worker has replaced this one
+                key = self._waiting.popleft()
+                self._deadlines[key] = time.monotonic() + max(self.timeout_s, CONNECT_TIMEOUT_S)
+            result = self._call(key)
+            with self._lock:
+                if key in self._done:  # timed out, and another worker has replaced this one
                     return
-                done[key] = result
-                del started[key]
-                lock.notify()
+                self._done[key] = result
+                del self._deadlines[key]
+                self._lock.notify()
 
-    def start() -> None:
-        threading.Thread(target=worker, daemon=True).start()
-
-    for _ in range(min(max_parallel, len(wanted))):
-        start()
-    with lock:
-        while len(done) < len(wanted):
-            now = time.monotonic()
-            for key in [key for key, start_time in started.items() if now - start_time >= timeout_s]:
-                done[key] = on_timeout(key)
-                del started[key]
-                if waiting:
-                    start()
-            if len(done) < len(wanted):
-                lock.wait(max(0.001, min(started.values(), default=now) + timeout_s - now))
-    return {key: done[key] for key in wanted}
+    def _call(self, key: Key) -> Result:
+        if self.connect is not None and (failure := self.connect(key)) is not None:
+            return failure
+        with self._lock:
+            if key in self._done:
+                return self._done[key]
+            self._deadlines[key] = time.monotonic() + self.timeout_s
+        return self.work(key)
 
 
 class ConnectionPool:
     """A context manager with at most one connection per member, opened on first use and reopened after a failure."""
 
     def __init__(self, dialer: Dialer, *, timeout_s: float, max_parallel: int = MAX_PARALLEL) -> None:
-        """Create an empty pool. `timeout_s` limits connecting, each reply, and one member's whole part of `each`."""
+        """Create an empty pool. `timeout_s` limits each network operation, and one member's whole query in `each`."""
         self._dialer = dialer
         self._timeout_s = timeout_s
         self._max_parallel = max_parallel
@@ -120,6 +154,13 @@ class ConnectionPool:
         A connection that failed is closed, and reopened by the next call.
         """
 
+        def connect(member: Member) -> errors.ValkeyctlError | None:
+            try:
+                self._connect(endpoints[member])
+            except errors.ValkeyctlError as e:
+                return e
+            return None
+
         def one(member: Member) -> Result | errors.ValkeyctlError:
             try:
                 session = self._acquire(endpoints[member])
@@ -139,7 +180,9 @@ class ConnectionPool:
                 f"no reply within {self._timeout_s:g} s", where=describe_endpoint(endpoints[member])
             )
 
-        return fan_out(endpoints, one, max_parallel=self._max_parallel, timeout_s=self._timeout_s, on_timeout=late)
+        return fan_out(
+            endpoints, one, max_parallel=self._max_parallel, timeout_s=self._timeout_s, on_timeout=late, connect=connect
+        )
 
     def disconnect(self, members: Iterable[Member]) -> None:
         """Close the idle connections to `members`, so that the next call to each opens a new one."""
@@ -166,17 +209,27 @@ class ConnectionPool:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _connect(self, endpoint: Endpoint) -> None:
+        """Leave an idle connection to `endpoint`, unless another call has done so meanwhile."""
+        session = self._idle_or_new(endpoint)
+        with self._lock:
+            kept = self._idle.setdefault(endpoint.member, session)
+        if kept is not session:
+            session.close()
+
     def _acquire(self, endpoint: Endpoint) -> Client:
+        session = self._idle_or_new(endpoint)
+        with self._lock:
+            self._busy[endpoint.member] = session
+        return session
+
+    def _idle_or_new(self, endpoint: Endpoint) -> Client:
         with self._lock:
             session = self._idle.pop(endpoint.member, None)
         if session is not None and session.endpoint != endpoint:
             session.close()
             session = None
-        if session is None:
-            session = Client(endpoint, self._dialer, self._timeout_s)
-        with self._lock:
-            self._busy[endpoint.member] = session
-        return session
+        return session or Client(endpoint, self._dialer, self._timeout_s)
 
     def _release(self, session: Client, *, reuse: bool) -> None:
         """Keep a session for `reuse`, or close it. One that timed out is closed, and its replacement is left alone."""

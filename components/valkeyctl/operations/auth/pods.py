@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 
 from valkeyctl.dataplane.auth.acl import listed_hashes
 from valkeyctl.dataplane.connection.client import Client, Dialer
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, fan_out
+from valkeyctl.dataplane.connection.pool import CONNECT_TIMEOUT_S, MAX_PARALLEL, TIMEOUT_S, fan_out
 from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint
 from valkeyctl.kube.api.client import Api
@@ -63,7 +63,9 @@ def list_hashes(api: Api, transport: str, pods: Iterable[Object]) -> Mapping[str
     def timed_out(pod: str) -> Hashes | ValkeyctlError:
         return ReplyTimeoutError("timed out waiting for a reply", where=pod)
 
-    results = fan_out(targets, query, max_parallel=MAX_PARALLEL, timeout_s=2 * TIMEOUT_S, on_timeout=timed_out)
+    results = fan_out(
+        targets, query, max_parallel=MAX_PARALLEL, timeout_s=CONNECT_TIMEOUT_S + TIMEOUT_S, on_timeout=timed_out
+    )
     return {**failed, **results}
 
 
