@@ -83,7 +83,7 @@ def _keyword(node: ast.expr) -> str:
 
 
 def test_every_command_in_the_source_is_granted() -> None:
-    needed = set(commands_in_source()) - {"reset"}  # It is sent without authentication.
+    needed = set(commands_in_source()) - {"hello", "reset"}  # No ACL rule applies to them.
     assert needed - GRANTED == set(), "add the command to a list in valkeyctl/dataplane/auth/acl.py"
 
 

@@ -183,10 +183,9 @@ class MigrateKeys(BaseStep):
     `LargeKeyCheck` sets the remaining fields from the servers' free memory. They vary, so they do not identify a step.
 
     Attributes:
-        batch_bytes: The maximum size of one `MIGRATE` with several keys.
+        batch_bytes: The maximum size of one pipeline with several keys.
         max_key_bytes: The size of a key above which the step fails instead of sending it.
         timeout_s: How long `MIGRATE` blocks the source while the target does not respond.
-        pipelined: Whether several `MIGRATE` commands may share a pipeline, in which their timeouts add up.
     """
 
     member_id: str
@@ -200,7 +199,6 @@ class MigrateKeys(BaseStep):
     batch_bytes: int = field(default=1 << 20, compare=False)
     max_key_bytes: int = field(default=1 << 20, compare=False)
     timeout_s: float = field(default=3.0, compare=False)
-    pipelined: bool = field(default=True, compare=False)
     template: ClassVar[str] = "migrate slots to {to} key by key (MIGRATE)"
 
 

@@ -113,11 +113,6 @@ class Server:
         return self.info.get("paused_actions", "none") != "none"
 
     @property
-    def may_be_throttled(self) -> bool:
-        """Return whether copy-on-write could soon make the memory guard delay writes."""
-        return self.limit is not None and self.resident > self.limit // 3
-
-    @property
     def has_child(self) -> bool:
         """Return whether a child process saves the data. Its copy-on-write is not part of `resident`."""
         return "1" in (self.info["rdb_bgsave_in_progress"], self.info["aof_rewrite_in_progress"])
@@ -350,8 +345,7 @@ class LargeKeyCheck:
             return replace(step, batch_bytes=small_bytes, max_key_bytes=key.size * 33 // 32, timeout_s=SEND_TIMEOUT_S)
         # If the target stalls, the source must respond to its peers again before they mark it as failed.
         timeout_s = max(1.0, 0.6 * source.number(NODE_TIMEOUT) / 1000)
-        step = replace(step, batch_bytes=small_bytes, max_key_bytes=small_bytes, timeout_s=timeout_s)
-        return replace(step, pipelined=not target.may_be_throttled)
+        return replace(step, batch_bytes=small_bytes, max_key_bytes=small_bytes, timeout_s=timeout_s)
 
     def _large_step(
         self, view: View, move: Move, servers: Mapping[Member, Server], builder: PlanBuilder[Action]

@@ -23,42 +23,23 @@ from typing import TypeVar, cast
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
+from valkeyctl.dataplane.cluster.slots.sender import MEASURE_KEY, KeySender, SourceConnection
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Client, Command, Reply, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out, parsing_replies
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint, pluralize
-from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
+from valkeyctl.dataplane.reconcile.progress import SlotSizes
 
 Move = MigrateSlots | MigrateKeys
 AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MigrateKeys")
 Failed = dict[Move, errors.ValkeyctlError]
 
-SEND_DURATION_S = 1.0
-"""How long keys are sent before the cluster is observed again."""
 SEND_TIMEOUT_S = 60.0
 """The timeout of a `MIGRATE` that sends a large key."""
 SLOW_COMMAND_TIMEOUT_S = 2 * SEND_TIMEOUT_S
-FAST_BATCH_S, SLOW_BATCH_S = 0.05, 0.2
-"""Batches double if `MIGRATE` blocks the server for less than `FAST_BATCH_S`, and halve above `SLOW_BATCH_S`."""
-INITIAL_BATCH_SIZE = 1
-"""The initial batch size. It is small because a batch blocks the server until it is done."""
-SLOTS_PER_QUERY = 64
 LANES = 8
 """The number of parallel connections per member for `CLUSTER SETSLOT`."""
-_MEASURE_KEY = """#!lua flags=no-writes,allow-cross-slot-keys
-local function measure(key)
-  return tonumber(server.pcall('MEMORY', 'USAGE', key, 'SAMPLES', '1000')) or 0
-end"""
-"""The start of a script that measures keys. A key of an open slot that has just expired yields an error, and size 0."""
-_LIST_KEYS = (
-    _MEASURE_KEY
-    + """
-local keys, largest = server.call('CLUSTER', 'GETKEYSINSLOT', ARGV[1], ARGV[2]), 0
-for _, key in ipairs(keys) do largest = math.max(largest, measure(key)) end
-return {keys, largest}
-"""
-)
 
 
 def apply_migrations(pool: ConnectionPool, moves: Sequence[Move], endpoints: Mapping[Member, Endpoint]) -> Failed:
@@ -152,12 +133,14 @@ class _MigrationPass:
         self._set_slots(moves, _source, lambda move: move.slots, lambda move: ("MIGRATING", move.to_id))
 
     def send(self, moves: Sequence[MigrateKeys]) -> None:
-        """Run `MIGRATE` on every source for about `SEND_DURATION_S` seconds, and record the slots that become empty."""
+        """Run `MIGRATE` on every source for a limited time, and record the slots that become empty."""
         credentials = self.slow_pool.credentials
         by_source = self._group_by(moves, _source)
 
         def query(session: Client) -> Mapping[MigrateKeys, SlotSet | errors.ValkeyctlError]:
-            until = time.monotonic() + SEND_DURATION_S / len(by_source[session.endpoint.member])
+            source = SourceConnection(session)
+            share_s = source.send_duration_s / len(by_source[session.endpoint.member])
+            until = time.monotonic() + share_s
             emptied: dict[MigrateKeys, SlotSet | errors.ValkeyctlError] = {}
             for move in by_source[session.endpoint.member]:
                 to = self.endpoints[move.to]
@@ -168,10 +151,10 @@ class _MigrationPass:
                         auth = ("AUTH2", credentials.user, credentials.password)
                 head: Command = ("MIGRATE", to.address, to.port, "", 0, int(move.timeout_s * 1000), "REPLACE", *auth)
                 try:
-                    emptied[move] = _Sender(session, head, move).send(until)
+                    emptied[move] = KeySender(source, head, move).send(until)
                 except errors.ReplyError as error:
                     emptied[move] = error
-                until += SEND_DURATION_S / len(by_source[session.endpoint.member])
+                until += share_s
             return emptied
 
         endpoints = {member: self.endpoints[member] for member in by_source}
@@ -263,85 +246,6 @@ def _target(move: Move) -> Member:
     return move.to
 
 
-class _Sender:
-    """A sender of `MIGRATE` commands for one source and target, whose batches are bounded in time and in bytes."""
-
-    def __init__(self, session: Client, head: Command, move: MigrateKeys) -> None:
-        self._session = session
-        self._command_prefix = head
-        self._move = move
-        self._batch_size = INITIAL_BATCH_SIZE
-        self._round_trip_s = float("inf")
-
-    def send(self, until: float) -> SlotSet:
-        """Migrate keys until none is left or the monotonic time `until` has passed. Return the emptied slots.
-
-        Raises `errors.ReplyError` for an error reply or a key above `max_key_bytes`, and `errors.UnreachableError` if
-        the connection fails.
-        """
-        empty: list[int] = []
-        left = deque(self._move.slots)
-        while left:
-            chunk = [left.popleft() for _ in range(min(SLOTS_PER_QUERY, len(left)))]
-            empty += self._send_some(chunk, until)
-            if time.monotonic() >= until:
-                break
-        return SlotSet.of(empty)
-
-    def _send_some(self, slots: Sequence[int], until: float) -> list[int]:
-        pending = list(slots)
-        while pending:
-            listed = self._execute([("EVAL_RO", _LIST_KEYS, 0, slot, self._move.pipeline) for slot in pending])
-            key_lists = cast("list[tuple[list[bytes], int]]", listed)
-            batches = deque(batch for keys, largest in key_lists for batch in self._split(keys, largest))
-            if not batches:
-                return list(slots)
-            self._send_batches(batches, until)
-            if time.monotonic() >= until:
-                counts = self._execute([parse.count_keys(slot) for slot in slots])
-                return [slot for slot, count in zip(slots, counts, strict=True) if count == 0]
-            pending = [slot for slot, (keys, _) in zip(pending, key_lists, strict=True) if keys]
-        return list(slots)
-
-    def _split(self, keys: list[bytes], largest_bytes: int) -> list[list[bytes]]:
-        """Split the keys of one slot into batches. The source holds a whole batch in one buffer."""
-        if largest_bytes > self._move.max_key_bytes:
-            raise errors.ReplyError(
-                f"a key has grown to {format_bytes(largest_bytes)} since its slot was measured",
-                where=describe_endpoint(self._session.endpoint),
-            )
-        count = max(1, self._move.batch_bytes // max(1, largest_bytes))
-        return [keys[start : start + count] for start in range(0, len(keys), count)]
-
-    def _send_batches(self, batches: deque[list[bytes]], until: float) -> None:
-        """Send single-slot batches, several per pipeline, and adapt the size to limit how long the server blocks."""
-        while batches:
-            keys = batches.popleft()
-            pipeline = [keys[: self._batch_size]]
-            if rest := keys[self._batch_size :]:
-                batches.appendleft(rest)
-            while self._move.pipelined and batches and sum(map(len, pipeline)) + len(batches[0]) <= self._batch_size:
-                pipeline.append(batches.popleft())
-            start = time.monotonic()
-            self._execute([(*self._command_prefix, "KEYS", *batch) for batch in pipeline])
-            took_s = time.monotonic() - start
-            # Network latency does not block the server.
-            busy_s = took_s - self._round_trip_s
-            if busy_s > SLOW_BATCH_S:
-                self._batch_size = max(1, self._batch_size // 2)
-            elif busy_s < FAST_BATCH_S:
-                self._batch_size = min(self._move.pipeline, self._batch_size * 2)
-            if time.monotonic() >= until:
-                return
-
-    def _execute(self, commands: Sequence[Command]) -> list[Reply]:
-        start = time.monotonic()
-        replies = self._session.execute(commands)
-        # The fastest pipeline approximates the network latency; the first one migrates no keys.
-        self._round_trip_s = min(self._round_trip_s, time.monotonic() - start)
-        return raise_errors(replies)
-
-
 def outgoing_slots(state: ClusterState) -> Mapping[Member, SlotSet]:
     """Return the slots that each reachable primary must still migrate to other shards."""
     outgoing = {member: owned - state.target[member.shard] for member, owned in state.owned.items()}
@@ -381,7 +285,7 @@ _SLOTS_PER_SCAN = 64
 # A script, because a round trip through Python for each key would take longer than the migration.
 # In a cluster, SCAN visits the slots in order, and the low 14 bits of its cursor are the slot.
 _SCAN_SLOTS = (
-    _MEASURE_KEY
+    MEASURE_KEY
     + """
 local cursor, first, last, small = ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
 local lengths = {list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN'}
