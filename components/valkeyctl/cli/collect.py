@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
 from itertools import repeat
 
@@ -42,6 +43,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, DesiredStateError, KubeError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of
 from valkeyctl.kube.api.portforward import dialer_for
+from valkeyctl.kube.api.snapshot import Snapshot, prefetching
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -87,6 +89,7 @@ from valkeyctl.operations.advisories import advisory_warnings
 from valkeyctl.operations.memory.limits import PodLimits, read_limits
 from valkeyctl.operations.pods.agents import check_agents
 from valkeyctl.operations.pods.code import code_conditions
+from valkeyctl.operations.pods.prefetch import observation_reads
 from valkeyctl.operations.topology.source.reports import request_report
 
 _MAX_PARALLEL = 4
@@ -155,9 +158,11 @@ def find_instances(api: Api, namespace: str | None, instance: str | None) -> lis
 
 def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundInstance]:
     selector = f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}" + (f"={instance}" if instance else "")
-    config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
     servers = f"{selector},{SHARD_LABEL}"
-    workloads = [item for kind in WorkloadKind for item in list_workloads(api, kind, namespace, servers)]
+    with ThreadPoolExecutor() as pool:
+        by_kind = [pool.submit(list_workloads, api, kind, namespace, servers) for kind in WorkloadKind]
+        config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
+    workloads = [item for listed in by_kind for item in listed.result()]
     jobs = {_key(item): item for item in config_maps if item["metadata"]["name"] == job_status_name(_key(item)[1])}
     statuses = {_key(item): parse_status(item, jobs.get(_key(item))) for item in config_maps if _is_status(item)}
     releases = {_key(item): release for item in config_maps if (release := published_release(item))}
@@ -269,6 +274,17 @@ def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
 
 def overview(found: FoundInstance, transport: str) -> Overview:
     """Observe one instance. A failure to reach it is reported in `Overview.problem` instead of being raised."""
+    found = replace(found, api=found.api.with_snapshot(Snapshot()))
+    with prefetching(
+        partial(found.dialer, transport),
+        partial(password_conditions, found.discovery),
+        partial(code_conditions, found.api, found.namespace, found.instance),
+        *observation_reads(found.discovery, found.desired),
+    ):
+        return _overview(found, transport)
+
+
+def _overview(found: FoundInstance, transport: str) -> Overview:
     recorded = _recorded(found)
     api = found.api
     discovery = found.discovery

@@ -6,7 +6,7 @@ The module also updates the EndpointSlices during a reconcile.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
@@ -22,10 +22,11 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.conditions import report_sentinels
+from valkeyctl.dataplane.sentinel.model import SentinelsView
 from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, SentinelState, primary_reported_by
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
-from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.dataplane.view import Absent, Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, KubeError
 from valkeyctl.kube.endpointslices import (
@@ -88,12 +89,15 @@ def observe_replication_group(
     namespace = discovery.namespace
     instance = discovery.instance
     endpoints = discovery()
-    view = observe(spec, endpoints, dialer, timeout_s=timeout_s)
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        servers = pool.submit(observe, spec, endpoints, dialer, timeout_s=timeout_s)
+        sentinel_outcomes = {} if sentinel_access is None else sentinel_access.observe(timeout_s)
+    view = servers.result()
     decided = replace(spec, last_primary=recorded)
     sentinels = None
     if sentinel_access is not None:
-        with closing(sentinel_access.reconciler(lambda: endpoints, dialer, timeout_s)) as work:
-            sentinels = SentinelState(work.spec, work.observe())
+        monitored = {member: view.outcomes.get(member, Absent(member)) for member in sentinel_access.spec.servers}
+        sentinels = SentinelState(sentinel_access.spec, SentinelsView(sentinel_outcomes, monitored))
         decided = with_sentinel_primary(spec, primary_reported_by(sentinels.spec, sentinels.view.outcomes), recorded)
     elif uses_lease:
         lease = read_primary_lease(api, namespace, instance)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.model import EndpointSource
+from valkeyctl.dataplane.model import EndpointSource, Member
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
-from valkeyctl.dataplane.sentinel.model import SentinelSpec
+from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelSpec
+from valkeyctl.dataplane.sentinel.observe import query_sentinels
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
 from valkeyctl.kube.api.portforward import dialer_for
@@ -53,9 +55,14 @@ class SentinelAccess:
     dialer: Dialer
     monitor_as: Credentials
 
-    def reconciler(self, servers: EndpointSource, dialer: Dialer, timeout_s: float = TIMEOUT_S) -> MonitorReconciler:
+    def observe(self, timeout_s: float) -> Mapping[Member, SentinelOutcome]:
+        """Query each Sentinel once, for at most `timeout_s` seconds. Read-only. Raises KubeError."""
+        with ConnectionPool(self.dialer, timeout_s=timeout_s) as pool:
+            return query_sentinels(pool, self.spec, self.discovery())
+
+    def reconciler(self, servers: EndpointSource, dialer: Dialer) -> MonitorReconciler:
         """Return the reconciler of these Sentinels and the `servers` that `dialer` reaches. It connects on demand."""
-        sentinel_pool, server_pool = (ConnectionPool(one, timeout_s=timeout_s) for one in (self.dialer, dialer))
+        sentinel_pool, server_pool = (ConnectionPool(one, timeout_s=TIMEOUT_S) for one in (self.dialer, dialer))
         return MonitorReconciler(self.spec, self.discovery, servers, sentinel_pool, server_pool, self.monitor_as)
 
 

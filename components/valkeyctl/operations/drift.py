@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, fan_out
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -15,6 +16,7 @@ from valkeyctl.dataplane.reconcile.plan import PlanLine
 from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError
+from valkeyctl.kube.api.snapshot import prefetching
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
@@ -22,11 +24,12 @@ from valkeyctl.kube.records.lockout import parse_lockout
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.auth.secret_distribution import describe_drift
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
+from valkeyctl.operations.pods.prefetch import observation_reads
 from valkeyctl.operations.props import endpoint_outputs
 from valkeyctl.operations.release import release_after_update
 from valkeyctl.operations.rollout.interim import with_remaining_replicas
 from valkeyctl.operations.scale_in.replicas import departing_members
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.session import kube_client, reading_once
 from valkeyctl.operations.topology.external import with_external_addresses
 from valkeyctl.operations.updater import DriftQuery, Observation, Topology, health_outputs
 
@@ -62,6 +65,7 @@ def read_drift_with_timeout(topology: Topology, query: DriftQuery) -> Observatio
     return results[None]
 
 
+@reading_once()
 def _compare(topology: Topology, query: DriftQuery) -> Observation:
     ref = topology.desired.ref
     try:
@@ -79,9 +83,12 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
         if not topology.desired.paused and parse_lockout(config_map):
             published = False
-        observation = (
-            _compare_paused(topology, api) if topology.desired.paused else _compare_running(topology, status, query)
-        )
+        reads = observation_reads(MemberDiscovery(api, ref.namespace, ref.instance), topology.desired)
+        if not query.spec_changed:
+            reads.append(partial(describe_drift, topology.desired, api))
+        with prefetching(*reads):
+            is_paused = topology.desired.paused
+            observation = _compare_paused(topology, api) if is_paused else _compare_running(topology, status, query)
     except ValkeyctlError as error:
         # All other outputs keep their last known values.
         outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])

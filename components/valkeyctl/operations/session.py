@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -18,6 +19,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import DesiredStateError, KubeError
 from valkeyctl.kube.api.portforward import dialer_for
+from valkeyctl.kube.api.snapshot import Snapshot
 from valkeyctl.kube.leases.reconcile import Lease, hold
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
@@ -29,6 +31,7 @@ from valkeyctl.operations.props import AssignmentInputs, InstanceRef, Props, ins
 REPLY_TIMEOUT_S = 2.0
 #: Seconds for which requests are retried when the API server stops responding during an update.
 API_RETRY_S = 15.0
+_SNAPSHOT = ContextVar[Snapshot | None]("snapshot", default=None)
 
 
 def dialer_of(ref: InstanceRef, api: Api) -> Dialer:
@@ -85,6 +88,19 @@ def _connected(kubeconfig: str | None, context: str | None) -> Api:
     return connect(kubeconfig, context)
 
 
+@contextmanager
+def reading_once() -> Generator[None]:
+    """Give the clients that `kube_client` returns in this block and thread a new, shared `Snapshot`. Also a decorator.
+
+    It is for checks and previews, whose parts read the same objects independently and wait for nothing.
+    """
+    previous = _SNAPSHOT.set(Snapshot())
+    try:
+        yield
+    finally:
+        _SNAPSHOT.reset(previous)
+
+
 def kube_client(ref: InstanceRef, *, retry_s: float = 0.0) -> Api:
     """Return the Kubernetes client for `ref`, without sending a request.
 
@@ -93,6 +109,8 @@ def kube_client(ref: InstanceRef, *, retry_s: float = 0.0) -> Api:
     seconds for which requests are retried while the API server is unavailable.
     """
     api = _connected(ref.kubeconfig, ref.context)
+    if (snapshot := _SNAPSHOT.get()) is not None:
+        api = api.with_snapshot(snapshot)
     if ref.added_metadata:
         api = api.with_metadata(ref.added_metadata)
     return api.with_retries(retry_s) if retry_s else api

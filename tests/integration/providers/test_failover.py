@@ -25,9 +25,11 @@ from tests.integration.providers.replication_env import (
 )
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
+from valkeyctl.cli.collect import find_instances, overview
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
+from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.labels import INSTANCE_LABEL
 from valkeyctl.kube.records.desired_state import published_release
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
@@ -150,6 +152,14 @@ def test_switchover_token_is_applied_once(env: GroupEnv, capsys: pytest.CaptureF
     del env.fake.objects[STATUS]["data"]["handedOver"]  # As any Pod of the instance can.
     assert env.update(switchover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
     assert env.update(switchover={"to": "2", "token": "tomorrow"})["primary"] == "sessions-s0-2"
+
+
+def test_overview_sends_no_request_twice(env: GroupEnv) -> None:
+    env.create(persistent=True)
+    (found,) = find_instances(connect(env.fake.kubeconfig, None), "valkey", "sessions")
+    env.fake.seen.clear()
+    assert overview(found, "direct").phase == "Ready"
+    assert sorted(env.fake.seen) == sorted(set(env.fake.seen))
 
 
 def test_preview_of_another_change_shows_the_repairs_that_evict_or_promote(

@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Generator, Iterator, Mapping
 from copy import copy
+from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -29,6 +30,7 @@ from valkeyctl.kube.api.errors import (
 )
 from valkeyctl.kube.api.kubeconfig import ApiTarget, resolve
 from valkeyctl.kube.api.objects import AddedMetadata, Object, with_added
+from valkeyctl.kube.api.snapshot import Snapshot
 from valkeyctl.kube.labels import MANAGER
 
 CONNECT_TIMEOUT_S = 5.0
@@ -106,6 +108,7 @@ class Api:
         self.connection = connection or ApiConnection(target)
         self.request_timeout_s: float | None = None
         self.added_metadata: AddedMetadata | None = None
+        self._snapshot: Snapshot | None = None
 
     def with_retries(self, retry_s: float) -> Api:
         """Return a client that shares these connections and retries reads for `retry_s` seconds."""
@@ -123,6 +126,12 @@ class Api:
         """Return a client that shares these connections, and adds `added` to the objects that it creates."""
         api = copy(self)
         api.added_metadata = added
+        return api
+
+    def with_snapshot(self, snapshot: Snapshot) -> Api:
+        """Return a client that shares these connections, and sends no read whose response is in `snapshot`."""
+        api = copy(self)
+        api._snapshot = snapshot  # noqa: SLF001 - a copy of this object
         return api
 
     def __repr__(self) -> str:
@@ -233,9 +242,12 @@ class Api:
         return self._request(method, path, body, {"Accept": "application/json", "Content-Type": content})
 
     def _request(self, method: str, path: str, body: Object | None, headers: dict[str, str]) -> Object:
-        response = self._exchange(method, path, body, headers)
+        send = partial(self._exchange, method, path, body, headers)
+        if method == "GET" and self._snapshot is not None:
+            send = partial(self._snapshot.response, (self.connection, path, headers["Accept"]), send)
+        response = send()
         if response.status == 401 and self.connection.credentials.renew():
-            response = self._exchange(method, path, body, headers)
+            response = send()
         if response.status >= 400:
             raise self._response_error(method, path, response)
         try:

@@ -49,9 +49,10 @@ class ToleranceCheck:
         pods = [pod for pod in pods if pod.member.shard < desired.shards]
         try:
             if config and not any(isinstance(pod.member, Sentinel) for pod in pods):
-                for ordinal in range(config.replicas):
-                    found = self.api.get(path_of("v1", "pods", self.namespace, f"{config.set_name}-{ordinal}"))
-                    pods.append(pod_state_of(sentinel(ordinal), found, None))
+                names = (f"{config.set_name}-{ordinal}" for ordinal in range(config.replicas))
+                with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+                    found = pool.map(self.api.get, (path_of("v1", "pods", self.namespace, name) for name in names))
+                pods += [pod_state_of(sentinel(ordinal), pod, None) for ordinal, pod in enumerate(found)]
             placement = placement_of(self.api, pods, known_zones=self.zones)
         except KubeError:
             return ()

@@ -26,6 +26,7 @@ from valkeyctl.operations.preflight import (
     volumes,
 )
 from valkeyctl.operations.rollout.interim import has_extra_copy
+from valkeyctl.operations.session import reading_once
 
 
 class Phase(Flag):
@@ -94,6 +95,7 @@ def run(phase: Phase, change: Change) -> None:
             row.run(change)
 
 
+@reading_once()
 def check(change: Change) -> dict[str, Any] | None:
     """Run the checks, and return the inputs that they observe, or None after a partial check. Read-only."""
     if change.new.unknown - {"provider_id", "job_templates"}:

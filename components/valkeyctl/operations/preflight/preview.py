@@ -16,6 +16,7 @@ from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.pause import describe_pause
 from valkeyctl.operations.preflight import lost, storage, temporary, volumes
 from valkeyctl.operations.scale_in.replicas import preview_scale_in
+from valkeyctl.operations.session import reading_once
 
 _RULE = re.compile(r"\(.*?\)(?= |$)|\S+")
 """An ACL rule, or a selector with its rules."""
@@ -28,6 +29,7 @@ _TOPOLOGY_CHANGE_EFFECTS = {
 """The in-place topology changes, as (from, to), and their effect on clients."""
 
 
+@reading_once()
 def preview(change: Change) -> bool:
     """Log the changes and the pending steps of fully known inputs, and return whether a step is pending."""
     new = change.new

@@ -49,7 +49,7 @@ from valkeyctl.operations.rollout.sentinel_plan import (
     unhealthy_names,
 )
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
-from valkeyctl.operations.session import API_RETRY_S, kube_client
+from valkeyctl.operations.session import API_RETRY_S, kube_client, reading_once
 
 
 class SentinelAuthCheck:
@@ -159,6 +159,7 @@ def sentinel_set_of(props: Props, operation: Operation = SILENT) -> SentinelSet:
     return SentinelSet(ref, discovery, replicas, timeout_s, VolumeReplacer(discovery, storage, operation))
 
 
+@reading_once()
 def preview_sentinel_rollout(props: Props) -> list[str]:
     """Return preview lines for the Sentinel Pods to relabel or replace, as far as they can be observed."""
     if props.get("paused"):

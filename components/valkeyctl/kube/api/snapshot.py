@@ -1,0 +1,50 @@
+"""The responses that the parts of one read-only command share, so that each object costs one round trip."""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Generator, Hashable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from http import HTTPStatus
+
+from urllib3 import BaseHTTPResponse
+
+_KEPT_STATUSES = (HTTPStatus.OK, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
+
+
+class Snapshot:
+    """The first response to each read, unless a retry could change it. Thread-safe.
+
+    Responses never expire, so code that waits for a change, or reads what it has written, must not use a snapshot.
+    """
+
+    def __init__(self) -> None:
+        self._responses: dict[Hashable, BaseHTTPResponse] = {}
+        self._in_flight: defaultdict[Hashable, threading.Lock] = defaultdict(threading.Lock)
+        self._lock = threading.Lock()
+
+    def response(self, request: Hashable, send: Callable[[], BaseHTTPResponse]) -> BaseHTTPResponse:
+        """Return the kept response to `request`, or else call `send`. Waits for an equal request in flight."""
+        with self._lock:
+            in_flight = self._in_flight[request]
+        with in_flight:
+            if request in self._responses:
+                return self._responses[request]
+            response = send()
+            if response.status in _KEPT_STATUSES:
+                self._responses[request] = response
+            return response
+
+
+@contextmanager
+def prefetching(*reads: Callable[[], object]) -> Generator[None]:
+    """Run `reads` in parallel with the block, which then finds their responses in the snapshot that both use.
+
+    Their results and errors are discarded. The block gets the same ones when it repeats a read.
+    """
+    with ThreadPoolExecutor(max_workers=max(1, len(reads))) as pool:
+        for read in reads:
+            pool.submit(read)
+        yield

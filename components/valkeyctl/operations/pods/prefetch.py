@@ -1,0 +1,24 @@
+"""The reads that every observation of an instance needs, and that do not depend on each other."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from valkeyctl.kube.endpointslices import read_endpoints
+from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
+from valkeyctl.kube.records.desired_state import DesiredState
+
+
+def observation_reads(discovery: MemberDiscovery, desired: DesiredState) -> list[Callable[[], object]]:
+    """Return the reads, for `prefetching`. None reads a Secret, because `desired` may be from the untrusted status."""
+    if desired.paused:
+        return []
+    reads: list[Callable[[], object]] = [discovery.pods, discovery.workloads]
+    if desired.persistent:
+        reads.append(discovery.terminating_claims)
+    if desired.replication is not None:
+        reads.append(partial(read_endpoints, discovery.api, discovery.namespace, discovery.instance))
+    if (sentinels := desired.monitored_by) is not None:
+        reads.append(SentinelDiscovery(discovery.api, discovery.namespace, sentinels.set_name).pods)
+    return reads
