@@ -38,6 +38,7 @@ from .args.validation import SecretKey
 from .config.render import (
     config_data,
     configuration_warnings,
+    headroom_warning,
     memory_limit,
     persists_data,
     settings_input,
@@ -157,6 +158,7 @@ class Servers(Generic[ArgsT_co]):
         yield from selector_warnings(args.scheduling, self._pod_labels(), selector(self.instance))
         yield from colocation_warnings(args.scheduling) if args.replicas else ()
         yield volume_warning(args)
+        yield headroom_warning(args)
 
     def _valkey_images(self) -> list[str]:
         return [self.args.server_image]

@@ -12,7 +12,14 @@ from typing import Any
 
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, VOLUME
-from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
+from valkeyctl.dataplane.memory_budget import (
+    MAX_SAFE_PERCENT,
+    MAXMEMORY,
+    MIB,
+    OUTPUT_BUFFER_LIMIT,
+    MemoryBudget,
+    limit_for,
+)
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.settings import directive, loadmodule_directive, paused_directives
 
@@ -229,6 +236,19 @@ def configuration_warnings(args: Settings) -> dict[str, str]:
         "GracePeriodTooShort": f"terminationGracePeriodSeconds is {actual_s}, but a switchover and the shutdown can "
         f"take {minimum_s} s; a primary that is killed earlier can lose acknowledged writes"
     }
+
+
+def headroom_warning(args: Settings) -> str:
+    """Return a warning if `config.maxmemory` leaves a full server too little of its limit for a fork, or ""."""
+    limit = memory_limit(args)
+    maxmemory = memory_bytes(_effective_settings(args).get(MAXMEMORY, "0"))
+    if not limit or not maxmemory or maxmemory * 100 <= limit * MAX_SAFE_PERCENT:
+        return ""
+    return (
+        f"config.maxmemory is {maxmemory / limit:.0%} of the memory limit, so a full, busy server may never "
+        "finish a full sync or an AOF rewrite. Set resources.limits.memory to at least "
+        f"{_rounded_up(limit_for(maxmemory))}, or omit config.maxmemory"
+    )
 
 
 def volume_warning(args: Settings) -> str:

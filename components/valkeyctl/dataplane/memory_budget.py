@@ -19,13 +19,28 @@ MAXMEMORY_CLIENTS = "maxmemory-clients"
 OUTPUT_BUFFER_LIMIT = "client-output-buffer-limit"
 QUERY_BUFFER_LIMIT = "client-query-buffer-limit"
 MAX_BULK_LENGTH = "proto-max-bulk-len"
-DIRECTIVES = (MAXMEMORY, MAXMEMORY_CLIENTS, OUTPUT_BUFFER_LIMIT, QUERY_BUFFER_LIMIT, MAX_BULK_LENGTH)
+BACKLOG_SIZE = "repl-backlog-size"
+BUS_BUFFER_LIMIT = "cluster-link-sendbuf-limit"
+DIRECTIVES = (
+    MAXMEMORY,
+    MAXMEMORY_CLIENTS,
+    OUTPUT_BUFFER_LIMIT,
+    QUERY_BUFFER_LIMIT,
+    MAX_BULK_LENGTH,
+    BACKLOG_SIZE,
+    BUS_BUFFER_LIMIT,
+)
 """The directives whose defaults depend on the memory limit."""
 LOAN_DIRECTIVES = (MAXMEMORY_CLIENTS, OUTPUT_BUFFER_LIMIT, QUERY_BUFFER_LIMIT)
 """The directives that `with_loan` changes."""
+SYNC_DELAY = "repl-diskless-sync-delay"
+SYNC_BACKOFF_S = (1, 3, 7, 15, 31, 63)
+"""The values of `SYNC_DELAY` with which the memory guard spaces out failing full syncs. They are not drift."""
 
 MAXMEMORY_PERCENT = 70
-"""The default `maxmemory`, as a percentage of the limit."""
+"""The default `maxmemory`, as a percentage of the limit, apart from the growth of the backlog."""
+MAX_SAFE_PERCENT = 80
+"""The `maxmemory`, as a percentage of the limit, above which a full server has almost no memory for a fork."""
 LARGEST_VALUE_PERCENT = 5
 """The largest request or reply that the defaults allow on a full server, as a percentage of the limit.
 
@@ -34,6 +49,7 @@ One client can hold a buffer of that size for each direction, and the allocator 
 # Valkey's own defaults. The budget never raises them.
 _VALKEY_QUERY_BUFFER, _VALKEY_BULK_LENGTH = 1024 * MIB, 512 * MIB
 _VALKEY_PUBSUB_HARD, _VALKEY_PUBSUB_SOFT, _VALKEY_PUBSUB_SOFT_S = 32 * MIB, 8 * MIB, 60
+_MIN_BACKLOG = 10 * MIB
 _MAX_RESERVE = 512 * MIB
 _LIMIT_STEP = 64 * MIB
 _LOAN_S = "601"
@@ -55,8 +71,31 @@ class MemoryBudget:
     @property
     def maxmemory(self) -> int:
         """Return the memory for data, client buffers and the replication backlog. 0 means no limit."""
-        default = self.limit * MAXMEMORY_PERCENT // 100
-        return default if self.configured_maxmemory is None else self.configured_maxmemory
+        return self._default_maxmemory if self.configured_maxmemory is None else self.configured_maxmemory
+
+    @property
+    def _default_maxmemory(self) -> int:
+        return self.limit * MAXMEMORY_PERCENT // 100 + self._extra_backlog
+
+    @property
+    def _extra_backlog(self) -> int:
+        return max(0, self.limit // 64 - _MIN_BACKLOG)
+
+    @property
+    def backlog(self) -> int:
+        """Return the size of the replication backlog: a 64th of the limit, and at least Valkey's default.
+
+        It counts toward `maxmemory`, whose default grows by the same amount. Within any other `maxmemory`, a larger
+        backlog would evict keys, so it stays at Valkey's default.
+        """
+        if self.maxmemory in (0, self._default_maxmemory):
+            return _MIN_BACKLOG + self._extra_backlog
+        return _MIN_BACKLOG
+
+    @property
+    def bus_buffer(self) -> int:
+        """Return the unsent bytes at which a cluster bus link is closed. All links share each published message."""
+        return self.limit // 16
 
     @property
     def client_buffers(self) -> int:
@@ -91,6 +130,11 @@ class MemoryBudget:
         """Return the container's usage at which `memory.sh` ends the server's child process."""
         return self.limit - self.reserve // 2
 
+    @property
+    def longest_pause_s(self) -> float:
+        """Return the seconds for which writes may wait for a fork that the data depends on: 64 s for each GiB."""
+        return max(18.0, self.limit / (16 * MIB))
+
     def stream_credit(self, used: int) -> int:
         """Return what a standby may read from its source between two checks. It can hold each byte four times."""
         return max((self.throttle_at - used) // 4, MIB // 8)
@@ -106,11 +150,13 @@ class MemoryBudget:
             OUTPUT_BUFFER_LIMIT: f"normal {clients} 0 0 replica {self.replication_buffer} 0 0 pubsub {pubsub}",
             QUERY_BUFFER_LIMIT: str(min(self.largest_request, _VALKEY_QUERY_BUFFER)),
             MAX_BULK_LENGTH: str(min(self.largest_request, _VALKEY_BULK_LENGTH)),
+            BACKLOG_SIZE: str(self.backlog),
+            BUS_BUFFER_LIMIT: str(self.bus_buffer),
         }
 
 
 def limit_for(maxmemory: int) -> int:
-    """Return the smallest limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this."""
+    """Return a limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this."""
     return max(1, math.ceil(maxmemory * 100 / MAXMEMORY_PERCENT / _LIMIT_STEP)) * _LIMIT_STEP
 
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 
-from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits, without_loan
+from valkeyctl.dataplane.memory_budget import (
+    OUTPUT_BUFFER_LIMIT,
+    SYNC_BACKOFF_S,
+    SYNC_DELAY,
+    buffer_limits,
+    without_loan,
+)
 
 #: Settings that take several arguments in valkey.conf, so their value must not be quoted as a whole.
 MULTI_ARG_SETTINGS = frozenset({"bind", "save", OUTPUT_BUFFER_LIMIT, "latency-tracking-info-percentiles"})
@@ -54,8 +60,13 @@ def same_value(name: str, desired: str, actual: str) -> bool:
 
 
 def changed_settings(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str, str]:
-    """Return the entries of `desired` whose value in `actual` is different or missing. A loan is no difference."""
+    """Return the entries of `desired` whose value in `actual` is different or missing.
+
+    Neither the memory guard's loan nor its backoff is a difference.
+    """
     actual = without_loan(actual)
+    if actual.get(SYNC_DELAY) in map(str, SYNC_BACKOFF_S):
+        actual[SYNC_DELAY] = "0"
     return {
         name: value
         for name, value in desired.items()

@@ -175,7 +175,7 @@ def defaults() -> Iterator[str]:
             ),
             (
                 "`maxmemory`",
-                f"{MAXMEMORY_PERCENT}% of the memory limit",
+                f"{MAXMEMORY_PERCENT}% of the memory limit, plus the backlog above 10 MiB",
                 "The remainder is for buffers, and for copy-on-write pages during a fork.",
             ),
             (
@@ -187,6 +187,16 @@ def defaults() -> Iterator[str]:
                 "`replica-lazy-flush`",
                 "no",
                 "In a full sync, a replica frees its old data before it loads the new, because both may not fit.",
+            ),
+            (
+                "`repl-backlog-size`",
+                "A 64th of the memory limit, and at least 10 MiB; 10 MiB if you set `maxmemory`",
+                "A replica that reconnects within this much of the stream needs no full sync.",
+            ),
+            (
+                "`cluster-link-sendbuf-limit`",
+                "A 16th of the memory limit",
+                "Published messages that wait for a slow node would otherwise evict every key.",
             ),
             (
                 "`maxmemory-clients`",

@@ -164,4 +164,4 @@ def test_status_and_preview_warn_of_a_long_stall(sandbox: Sandbox) -> None:
     with cache.instance.client.flooding(cache.instance.endpoints[0], 10_000):
         for output in (str(status(stack, name)["conditions"]), stack.run("preview").output):
             assert warning in output
-            assert "`config.maxmemory` to 716mb" in output
+            assert "`config.maxmemory` to 722mb" in output

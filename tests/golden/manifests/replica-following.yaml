@@ -9,10 +9,12 @@ data:
     appendonly "no"
     client-output-buffer-limit normal 33554432 0 0 replica 40265318 0 0 pubsub 33554432 8388608 60
     client-query-buffer-limit "67108864"
+    cluster-link-sendbuf-limit "16777216"
     maxmemory "187904819"
     maxmemory-clients "33554432"
     maxmemory-eviction-tenacity "25"
     proto-max-bulk-len "67108864"
+    repl-backlog-size "10485760"
     replica-lazy-flush "no"
     save ""
 

@@ -24,6 +24,14 @@ def test_a_lost_replica_does_not_delay_the_writes_of_a_full_server(limit: int) -
     assert 0.6 * limit < budget.maxmemory + budget.replication_buffer < budget.throttle_at < budget.critical_at < limit
 
 
+@given(st.integers(min_value=32 * MIB, max_value=1 << 40))
+def test_backlog_grows_with_the_limit_and_leaves_the_data_what_release_0_3_did(limit: int) -> None:
+    default = MemoryBudget(limit)
+    assert limit // 64 <= default.backlog
+    assert default.maxmemory - default.backlog == limit * 70 // 100 - 10 * MIB
+    assert MemoryBudget(limit, configured_maxmemory=limit // 2).backlog == 10 * MIB
+
+
 @given(st.integers(min_value=0, max_value=1 << 40))
 def test_suggested_limit_holds_the_data(data: int) -> None:
     assert MemoryBudget(limit_for(data)).maxmemory >= data

@@ -129,11 +129,11 @@ def test_no_warning_for_a_short_sync_or_without_a_limit() -> None:
 
 @pytest.mark.parametrize(
     ("busy", "stall_s"),
-    [(load(8 * GIB, 5 * GIB, 10_000), 78), (load(8 * GIB, 2 * GIB, 500, 100_000), 30)],
+    [(load(8 * GIB, 5 * GIB, 10_000), 78), (load(8 * GIB, 2 * GIB, 500, 100_000), 31)],
     ids=["copy-on-write", "the replica's buffer"],
 )
 def test_warning_has_a_limit_that_avoids_the_stall(busy: WriteLoad, stall_s: int) -> None:
     warning, limit = describe_stall({PRIMARY: busy}, {PRIMARY: 8 * GIB}), busy.sufficient_limit
-    assert all(fact in warning for fact in ("s0-0", f"about {stall_s} s", f"{limit // MIB}Mi", "5734mb")), warning
+    assert all(fact in warning for fact in ("s0-0", f"about {stall_s} s", f"{limit // MIB}Mi", "5852mb")), warning
     buffer = MemoryBudget(limit, busy.memory.limit).replication_buffer
     assert WriteLoad(busy.memory, busy.writes_per_s, busy.bytes_per_s, buffer).stall_s(limit) == 0

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from valkey_components import ClusterArgs, ReplicaArgs
-from valkey_components.config.render import config_data, persists_data, volume_warning
+from valkey_components.config.render import config_data, headroom_warning, persists_data, volume_warning
 from valkey_components.config.versions import DEFAULTS, START_ONLY
 
 MIGRATION_LIMIT = "slot-migration-max-failover-repl-bytes"
@@ -98,7 +98,7 @@ def test_appendonly_value_is_case_insensitive(args: type[ClusterArgs | ReplicaAr
 @pytest.mark.parametrize(
     ("limit", "config", "needed"),
     [
-        ("8Gi", {}, "17Gi"),
+        ("8Gi", {}, "18Gi"),
         ("8Gi", {"maxmemory": "100mb"}, "300Mi"),
         ("8Gi", {"maxmemory": "100mb", "appendonly": "no", "save": "60 1"}, "200Mi"),
         ("8Gi", {"maxmemory": "100mb", "save": "60 1"}, "400Mi"),
@@ -116,3 +116,14 @@ def test_volume_warning_names_a_size(limit: str | None, config: dict[str, str], 
 
     assert warning(needed or "64Mi") == ""
     assert needed is None or f"at least {needed}," in warning("199Mi")
+
+
+def test_maxmemory_that_leaves_no_room_for_a_fork_gets_a_warning() -> None:
+    def warning(limit: str, **config: str) -> str:
+        return headroom_warning(
+            ReplicaArgs.model_validate({"resources": {"limits": {"memory": limit}}, "config": config})
+        )
+
+    assert "85% of the memory limit" in warning("256Mi", maxmemory="218mb")
+    assert "at least 320Mi" in warning("256Mi", maxmemory="218mb")
+    assert warning("320Mi", maxmemory="218mb") == warning("256Mi") == warning("64Gi") == ""
