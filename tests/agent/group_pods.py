@@ -202,10 +202,17 @@ class GroupPods(Pods):
         """Kill a Pod as the loss of its node would. The Pod object stays in the API server."""
         self.pods[member].stop()
 
-    def force_delete(self, member: Member) -> None:
-        """Remove a Pod object, which invalidates its token. Then stop its agent and its server together."""
-        self.fake.remove(f"{PODS}/{self.pods[member].name}")
+    def remove_pod_object(self, member: Member) -> None:
+        """Remove a Pod object, which invalidates its token. Its processes keep running, as without a kubelet."""
+        self.api.delete(f"{PODS}/{self.pods[member].name}")
         self.fake.revoked_tokens.add(AGENT_TOKEN + self.pods[member].address)
+
+    def force_delete(self, member: Member, hook_s: float = 0.0) -> None:
+        """Remove a Pod object, give its preStop hook `hook_s` seconds, and stop its agent and its server together."""
+        self.remove_pod_object(member)
+        if hook_s:
+            with suppress(subprocess.TimeoutExpired):
+                run_prestop(self, member, hook_s)
         agent = self.pods[member].agent
         assert agent is not None
         agent.terminate()
@@ -386,14 +393,14 @@ def _is_granted(request: tuple[str, str], granted: Sequence[rbac.Rule]) -> bool:
     return any(name in rule.get("resourceNames", [name]) for rule in matching)
 
 
-def run_prestop(pods: GroupPods, member: Member) -> str:
+def run_prestop(pods: GroupPods, member: Member, timeout_s: float = 30.0) -> str:
     """Run the preStop hook of a member's server container, and return its output."""
     result = subprocess.run(
         ["sh", str(CHECKOUT / "components" / "valkey_components" / "scripts" / "prestop.sh")],
         env=pods.pods[member].environment,
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=timeout_s,
         check=True,
     )
     return result.stdout

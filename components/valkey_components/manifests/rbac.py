@@ -38,11 +38,15 @@ def rules(
     workloads = dict.fromkeys(kind.workload_name(instance, member) for member in members)
     pods = [pod_name(instance, member) for member in members]
     watched = (desired_state_name(instance), config_name(instance), job_status_name(instance))
+    if kind is WorkloadKind.DEPLOYMENT:
+        pod_rule = _rule("", "pods", "get list watch")
+    else:
+        pod_rule = _rule("", "pods", "get patch watch", *pods)
     return (
         _rule("", "configmaps", "get watch", *watched),
         _rule("", "configmaps", "get patch watch", status_name(instance)),
         _rule("", "secrets", "get watch", secret, system_secret_name(instance)),
-        _rule("", "pods", "get list") if kind is WorkloadKind.DEPLOYMENT else _rule("", "pods", "get patch", *pods),
+        pod_rule,
         _rule("apps", kind.plural, "get", *workloads),
         _rule("coordination.k8s.io", "leases", "get create patch update", instance),
         _rule("", "events", "create"),

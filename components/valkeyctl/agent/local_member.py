@@ -20,10 +20,10 @@ from valkeyctl.agent.server import client
 from valkeyctl.agent.server.client import BorrowedConnection, MalformedReplyError, ServerConnection
 from valkeyctl.agent.server.files import ServerFiles
 from valkeyctl.agent.server.monitor import PollQuery, ServerPoller
-from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.info import disk_problem
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
@@ -189,6 +189,10 @@ class LocalMember:
         self.reserve = ReservedConnection(self.monitor, self.open)
         self.start_channel = IpcChannel(environment.run / START_DIR)
         self.stream_credit = StreamCredit()
+        self.in_prestop = threading.Event()
+        """Set while the preStop hook runs."""
+        self.pod_deleted = threading.Event()
+        """Set once the Pod object is gone. While the agent runs, that takes a force-deletion."""
         # After an agent restart, a previously permitted server may be running or about to start.
         self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self.start_channel.answered_token()))
 
@@ -211,8 +215,8 @@ class LocalMember:
             address, port, passwords, SERVER_TIMEOUT_S, tls=tls_handshake(self.environment)
         )
 
-    def disk_error(self, state: ServerState) -> str:
-        """Return the disk error for which the local server refuses writes in `state`, or "" if there is none."""
+    def disk_error(self, state: ServerInfo) -> str:
+        """Return the disk error for which a server of this instance refuses writes in `state`, or ""."""
         # The RDB settings are in a file, so read them only if INFO reports an error.
         return disk_problem(state.fields) and disk_problem(
             state.fields, include_rdb=self.files.stops_writes_on_save_error()

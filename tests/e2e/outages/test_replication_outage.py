@@ -26,7 +26,7 @@ from tests.e2e.platform.platform import local
 pytestmark = [pytest.mark.usefixtures("repaired"), pytest.mark.timeout(600)]
 # Longer than both the Lease duration and a Sentinel failover.
 FAILOVER_WAIT_S = 45
-# With Sentinels, fencing depends on these settings: an isolated primary rejects writes before it is declared down.
+# With Sentinels, only these settings make an isolated primary reject writes before it is declared down.
 FENCED = {
     "minReplicasToWrite": 1,
     "minReplicasMaxLagSeconds": 1,

@@ -137,7 +137,8 @@ class FakeConnection:
 
 def fake_local(**attributes: object) -> Any:
     """Return a stand-in for `LocalMember` that has a silent log, a `FakeMonitor` and the given attributes."""
-    return SimpleNamespace(**{"log": Log(to=io.StringIO()), "monitor": FakeMonitor(), **attributes})
+    events = {"in_prestop": threading.Event(), "pod_deleted": threading.Event()}
+    return SimpleNamespace(**{"log": Log(to=io.StringIO()), "monitor": FakeMonitor(), **events, **attributes})
 
 
 @dataclass

@@ -11,6 +11,7 @@ import pytest
 from tests.unit.agent.fakes import FakeMonitor, eventually, fake_local
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown, failover_disabled
+from valkeyctl.agent.failover.switchover import SwitchoverRequest
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerPhase
@@ -39,7 +40,7 @@ def test_switchover_skips_replica_with_failover_disabled(answer: bytes, attempte
     )
     connect_to = partial(ServerConnection, timeout_s=5.0)
     local = fake_local(monitor=monitor, connect=None, connect_to=connect_to, log=Log(to=log))
-    ClusterShutdown(local).switch_over(deadline=time.monotonic() + 5.0)
+    ClusterShutdown(local).switch_over(SwitchoverRequest(time.monotonic() + 5.0))
     eventually(lambda: bool(replica.received))
     assert (b"FAILOVER" in b"".join(replica.received)) is attempted
     assert ("cluster-replica-no-failover" in log.getvalue()) is not attempted

@@ -9,8 +9,10 @@ import pytest
 
 from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown
-from valkeyctl.agent.failover.sentinel.mode import SentinelSwitchover
+from valkeyctl.agent.failover.sentinel.switchover import SentinelSwitchover
+from valkeyctl.agent.failover.switchover import SwitchoverRequest
 from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.shutdown.rules import ShardPods, is_dispensable, unfit_targets
 from valkeyctl.dataplane.model import Member
 
 
@@ -52,5 +54,44 @@ def test_replication_group_tries_each_member_once_and_skips_foreign_replicas() -
         fake_local(monitor=monitor), Mock(desired=Mock(member_at=members.get)), Mock(), Mock()
     )
     switchover._reconcile = reconcile
-    assert "failed" in switchover.switch_over(time.monotonic() + 60)
+    assert "failed" in switchover.switch_over(SwitchoverRequest(time.monotonic() + 60))
     assert [call.args[0] for call in reconcile.call_args_list] == [members["two"], members["one"]]
+
+
+def with_replicas(*replicas: str) -> ServerState:
+    lines = (f"slave{number}:port=6379,state=online,{fields}" for number, fields in enumerate(replicas))
+    return state("master_repl_offset:9000000", *lines)
+
+
+@pytest.mark.parametrize(
+    ("surviving", "unfit"),
+    [
+        pytest.param(frozenset({"behind", "silent"}), {"ahead", "silent"}, id="the best replica is terminating"),
+        pytest.param(None, {"silent"}, id="no API server"),
+        pytest.param(frozenset[str](), set[str](), id="no better choice"),
+    ],
+)
+def test_targets_are_replicas_that_can_become_good_copies(surviving: frozenset[str] | None, unfit: set[str]) -> None:
+    polled = with_replicas(
+        "ip=ahead,offset=9000000,lag=0", "ip=behind,offset=1,lag=0", "ip=silent,offset=9000000,lag=9"
+    )
+    shard = ShardPods(0.0, 0.0, replica_expected=True, surviving=surviving)
+    assert {address.host for address in unfit_targets(polled, shard)} == unfit
+
+
+LINKED = ("role:slave", "master_link_status:up", "master_sync_in_progress:0")
+
+
+@pytest.mark.parametrize(
+    ("polled", "stops"),
+    [
+        pytest.param(with_replicas("ip=a,offset=9000000,lag=0"), True, id="good copy"),
+        pytest.param(with_replicas("ip=a,offset=1,lag=0"), False, id="replica behind"),
+        pytest.param(with_replicas(), False, id="only copy"),
+        pytest.param(state(*LINKED), True, id="replica"),
+        pytest.param(state(*LINKED, "master_link_status:down"), False, id="primary down"),
+        pytest.param(state(*LINKED, "master_last_io_seconds_ago:30"), False, id="primary silent"),
+    ],
+)
+def test_deleted_pod_keeps_the_last_good_copy(polled: ServerState, *, stops: bool) -> None:
+    assert is_dispensable(polled, 9_000_000) is stops

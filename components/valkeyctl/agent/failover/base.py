@@ -13,15 +13,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.agent import http
-from valkeyctl.agent.failover.switchover import GroupSwitchover
+from valkeyctl.agent.failover.switchover import GroupSwitchover, SwitchoverRequest
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import PING_S, MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
+from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Threads
 from valkeyctl.agent.timeouts import DelayStart
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Address, Member
 
 
 @dataclass(frozen=True)
@@ -101,12 +102,16 @@ class FailoverMode(ABC):
         server can be writable and no member has newer data.
         """
 
-    def switch_over(self, deadline: float) -> str:
-        """Switch over if the local server, which is about to stop, is the primary.
+    def connect_to_replica(self, address: Address) -> ServerConnection:
+        """Connect to a replica that the local server lists. Raises OSError, also for one that is not a member."""
+        member = self._group.desired.member_at(address.host)
+        if member is None:
+            raise ConnectionError(f"{address} is not a member")
+        return self._group.connect_to_current(member)
 
-        Waits at most until `deadline`, a `time.monotonic` value, and returns the result as a log message. Never raises.
-        """
-        return GroupSwitchover(self._local, self._group).switch_over(deadline)
+    def switch_over(self, request: SwitchoverRequest) -> str:
+        """Switch over if the local server is the primary, and return the result as a log message. Never raises."""
+        return GroupSwitchover(self._local, self._group).switch_over(request)
 
     def prepare_shutdown(self) -> None:
         """Prepare the local server to stop without a switchover. Never raises.
@@ -143,7 +148,7 @@ class FailoverMode(ABC):
         """Handle the exit of the local server. No server starts until this returns, within seconds. Never raises."""
 
     def before_agent_exit(self) -> None:
-        """Handle SIGTERM, within seconds, while the agent's threads still run.
+        """Prepare the agent's exit, within seconds, while its threads still run. Idempotent.
 
         A force-deleted Pod gets a second for its preStop hook. Its agent and its server then receive SIGTERM together.
         """

@@ -1,10 +1,11 @@
-"""The switchover before a primary stops. A subclass per topology supplies the command that moves the primary role."""
+"""The switchover that an agent starts. A subclass per topology supplies the command that moves the primary role."""
 
 from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 
 from valkeyctl.agent.local_member import LocalMember
@@ -26,6 +27,21 @@ MAX_FOLLOWER_LAG_S = 3.0
 """Seconds without an acknowledgment after which a switchover does not wait for a replica that is not its target."""
 
 
+@dataclass(frozen=True)
+class SwitchoverRequest:
+    """The terms of a switchover from the local server.
+
+    Attributes:
+        deadline: The monotonic time after which no attempt starts.
+        excluded: The replicas that must not be promoted, by the address under which the server lists them.
+        is_urgent: Whether clients already fail, so that waiting for a better moment gains nothing.
+    """
+
+    deadline: float
+    excluded: frozenset[Address] = frozenset()
+    is_urgent: bool = False
+
+
 class ShutdownSwitchover(ABC):
     """A switchover from the local server to the best replica that accepts it."""
 
@@ -37,10 +53,10 @@ class ShutdownSwitchover(ABC):
         self._monitor = local.monitor
         self._log = local.log
 
-    def switch_over(self, deadline: float) -> str:
+    def switch_over(self, request: SwitchoverRequest) -> str:
         """Try the online replicas, best candidate first, until one is promoted. Return the outcome for the log.
 
-        `deadline` is a monotonic time. Never raises.
+        Never raises.
         """
         tried: set[Address] = set()
         while (state := self._monitor.refresh(POLL_TIMEOUT_S)).serving:
@@ -50,15 +66,16 @@ class ShutdownSwitchover(ABC):
                     if tried
                     else "no switchover needed: the server is a replica"
                 )
-            best = next((replica for replica in self.candidates(state) if replica.at not in tried), None)
-            if best is None or time.monotonic() > deadline - self._MIN_ATTEMPT_S:
+            skipped = tried | request.excluded
+            best = next((replica for replica in self.candidates(state) if replica.at not in skipped), None)
+            if best is None or time.monotonic() > request.deadline - self._MIN_ATTEMPT_S:
                 return (
                     "switchover failed: no replica was promoted"
                     if tried
                     else "switchover skipped: no replica is in sync"
                 )
             tried.add(best.at)
-            self._switch_to(best, deadline)
+            self._switch_to(best, request)
         return f"switchover skipped: the server is {state.phase}"
 
     def candidates(self, state: ServerState) -> list[ListedReplica]:
@@ -66,8 +83,8 @@ class ShutdownSwitchover(ABC):
         return best_first(state.online_replicas, lambda replica: Candidate(None, replica.offset))
 
     @abstractmethod
-    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
-        """Start a switchover to one replica, and wait until it ends or `deadline` passes. Errors are logged."""
+    def _switch_to(self, replica: ListedReplica, request: SwitchoverRequest) -> None:
+        """Start a switchover to one replica, and wait until it ends or the deadline passes. Errors are logged."""
 
 
 class GroupSwitchover(ShutdownSwitchover):
@@ -83,13 +100,13 @@ class GroupSwitchover(ShutdownSwitchover):
         members = (replica for replica in state.online_replicas if member_at(replica.at.host))
         return best_first(members, lambda replica: Candidate(member_at(replica.at.host), replica.offset))
 
-    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
+    def _switch_to(self, replica: ListedReplica, request: SwitchoverRequest) -> None:
         group = self._group
         replicas = in_sync_replicas(self._monitor.state, group.desired.member_at, max_lag_s=MAX_FOLLOWER_LAG_S)
         if (target := group.desired.member_at(replica.at.host)) is not None:
             addresses = {member: one.at for member, one in {**replicas, target: replica}.items()}
             drive_switchover(
-                self._local, group.connect_to, group.routing, target, addresses, deadline - time.monotonic()
+                self._local, group.connect_to, group.routing, target, addresses, request.deadline - time.monotonic()
             )
 
 

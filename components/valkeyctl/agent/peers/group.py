@@ -85,7 +85,11 @@ class ReplicationGroup:
         """Connect to the primary if it is a member. A source outside the instance must not get the password."""
         if (upstream := self.last_upstream) is None:
             raise ConnectionError("the server replicates no member")
-        endpoint = self.endpoint_of(upstream)
+        return self.connect_to_current(upstream)
+
+    def connect_to_current(self, member: Member) -> ServerConnection:
+        """Connect to another member at its published address, if there is one. Raises as `connect_to`."""
+        endpoint = self.endpoint_of(member)
         # The server uses the published address. A healthy member keeps a replaced peer's former one for minutes.
         address = self.dns.published.get(endpoint.host) or endpoint.address or endpoint.host
         return self._local.connect_to(address, endpoint.port)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 from valkeyctl.agent.env import Environment
@@ -9,7 +10,9 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, terminating
+from valkeyctl.kube.labels import FAILOVER
 from valkeyctl.kube.pods.workloads import requested_members
+from valkeyctl.kube.records.desired_state import read_desired_state
 
 
 def other_members(env: Environment, api: Api) -> dict[Member, Object | None]:
@@ -23,3 +26,13 @@ def other_members(env: Environment, api: Api) -> dict[Member, Object | None]:
             with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
                 others[member] = next(iter(env.discovery(api, [member]).pods()), None)
     return others
+
+
+def surviving_hosts(env: Environment, api: Api, others: Mapping[Member, Object | None]) -> frozenset[str]:
+    """Return the hosts under which a primary may list those of `others` whose Pods stay. Raises KubeError."""
+    surviving = {member: pod for member, pod in others.items() if pod is not None and not terminating(pod)}
+    hosts = {env.host_of(member) for member in surviving}
+    hosts |= {pod["status"].get("podIP") for pod in surviving.values()}
+    if env.architecture == FAILOVER and (state := read_desired_state(api, env.namespace, env.instance)) is not None:
+        hosts |= {address.host for member, address in state.announced.items() if member in surviving}
+    return frozenset(hosts)

@@ -19,20 +19,30 @@ from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember, PodEvents
-from valkeyctl.agent.peers.shard import other_members
+from valkeyctl.agent.peers.shard import other_members, surviving_hosts
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.shutdown.rules import EXIT_S, RESERVE_S, SAVE_S, Progress, ShardPods, Step, decide, known_loss
+from valkeyctl.agent.shutdown.rules import (
+    EXIT_S,
+    RESERVE_S,
+    SAVE_S,
+    Progress,
+    ShardPods,
+    Step,
+    decide,
+    known_loss,
+    unfit_targets,
+)
 from valkeyctl.agent.shutdown.write_hold import WriteHold
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import redirect_count
+from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import SHORT_WRITE_TIMEOUT_S
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import path_of, terminating
-from valkeyctl.kube.labels import FAILOVER, STILL_SERVING_ANNOTATION
-from valkeyctl.kube.records.desired_state import read_desired_state
+from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION
 from valkeyctl.kube.records.storage import has_claim
 
 QUERY_S = 1.0
@@ -75,6 +85,12 @@ class LastCopyGuard:
         Writes that had to be paused stay paused until `after_switchover` returns. Never raises.
         """
         self._await_copy(self._await_switchover(self._await_response()), switchover_follows=True)
+
+    def unfit_targets(self) -> frozenset[Address]:
+        """Return the replicas that the switchover must not promote. Never raises."""
+        state = self._local.monitor.last_response
+        has_choice = state.is_primary and len(state.online_replicas) > 1
+        return unfit_targets(state, self._shard()) if has_choice else frozenset()
 
     def after_switchover(self) -> None:
         """If the server is still the primary, pause writes and block until a replica has all of them. Never raises.
@@ -227,15 +243,17 @@ class LastCopyGuard:
 
     def _query_shard(self, known: ShardPods) -> ShardPods:
         """Query the API server for the state of the shard's Pods. Return `known` if the API server is unavailable."""
+        if self._local.pod_deleted.is_set():
+            return NO_REPLICA_EXPECTED
         env = self._environment
         try:
             api = self._local.api().with_timeout(QUERY_S)
-            state = read_desired_state(api, env.namespace, env.instance) if env.architecture == FAILOVER else None
             own_pod = api.find(path_of("v1", "pods", env.namespace, env.pod))
             if own_pod is None or not terminating(own_pod):
                 # Only the container is being restarted, usually because the server hangs. Do not delay that.
                 return NO_REPLICA_EXPECTED
             others = other_members(env, api)
+            surviving = surviving_hosts(env, api, others)
         except ApiForbiddenError:
             # The RBAC rules are deleted with the instance or the shard.
             return NO_REPLICA_EXPECTED
@@ -243,18 +261,11 @@ class LastCopyGuard:
             self._log.warning(SOURCE, f"cannot check whether a replica is starting: {error.problem}")
             return known
         grace_s = float(own_pod["metadata"].get("deletionGracePeriodSeconds", 0))
-        surviving = {member: peer for member, peer in others.items() if peer is not None and not terminating(peer)}
-        names = {env.host_of(member) for member in surviving} | {
-            peer["status"].get("podIP") for peer in surviving.values()
-        }
-        names |= {address.host for member, address in (state.announced if state else {}).items() if member in surviving}
         if has_claim(own_pod):
             # The rest of the grace period is needed for saving the data.
             wait_s = min(PRESTOP_WAIT_S, grace_s - RESERVE_S)
             catch_up_s = max(wait_s, grace_s - EXIT_S - SAVE_S)
-            return ShardPods(
-                wait_s, catch_up_s, replica_expected=bool(others), surviving=frozenset(names), grace_s=grace_s
-            )
+            return ShardPods(wait_s, catch_up_s, replica_expected=bool(others), surviving=surviving, grace_s=grace_s)
         leaving = [peer for peer in others.values() if peer is not None and terminating(peer)]
         # A primary with the annotation has found no surviving replica, so it does not switch over to this one.
         waits = any(STILL_SERVING_ANNOTATION in (peer["metadata"].get("annotations") or {}) for peer in leaving)
@@ -262,7 +273,7 @@ class LastCopyGuard:
             wait_s=grace_s - RESERVE_S,
             catch_up_s=grace_s - EXIT_S,
             replica_expected=bool(others),
-            surviving=frozenset(names),
+            surviving=surviving,
             lacks_volume=True,
             switchover_possible=bool(leaving) and not waits,
             grace_s=grace_s,

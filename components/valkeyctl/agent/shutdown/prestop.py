@@ -7,7 +7,7 @@ from typing import Protocol
 
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, THROTTLE_PAUSE_MS
 from valkeyctl.agent.failover.base import FailoverMode
-from valkeyctl.agent.failover.switchover import SOURCE
+from valkeyctl.agent.failover.switchover import SOURCE, SwitchoverRequest
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.reporter import StatusReporter
@@ -24,8 +24,8 @@ TEARDOWN_OUTCOME = "switchover skipped: the instance is being destroyed"
 class Shutdown(Protocol):
     """The topology-specific part of the hook."""
 
-    def switch_over(self, deadline: float) -> str:
-        """Switch a primary over until the monotonic time `deadline`, and return the outcome. Never raises."""
+    def switch_over(self, request: SwitchoverRequest) -> str:
+        """Switch a primary over, and return the outcome. Never raises."""
         ...
 
     def prepare_exit(self) -> None:
@@ -45,13 +45,13 @@ class ReplicationShutdown:
         self._status = status
         self._mode = mode
 
-    def switch_over(self, deadline: float) -> str:
+    def switch_over(self, request: SwitchoverRequest) -> str:
         """Switch over through the failover mode."""
         self._status.stopping = True
         if _writes_paused(self._local):
             self._mode.prepare_shutdown()
             return "switchover skipped: CLIENT PAUSE is in effect because all members are about to stop"
-        return self._mode.switch_over(deadline)
+        return self._mode.switch_over(request)
 
     def prepare_exit(self) -> None:
         """Keep fencing from interrupting the shutdown of a server that is still the primary."""
@@ -89,21 +89,28 @@ class PreStop:
     def run(self, worker: Worker) -> None:
         """Handle requests until the agent stops."""
         while worker.keep_running():
-            token = self._channel.pending_token()
-            if token and self.prepare_if_destroyed():
-                self._channel.answer(token, TEARDOWN_OUTCOME)
-            elif token:
-                guard = LastCopyGuard(self._local, self._channel, worker)
-                outcome = self._switch_over(guard)
-                was_promoted = guard.await_clients()
-                if was_promoted:
-                    outcome = self._switch_over(guard)
-                self._channel.answer(token, outcome)
+            if token := self._channel.pending_token():
+                self._local.in_prestop.set()
+                self._channel.answer(token, self._handle_request(worker))
+                self._local.in_prestop.clear()
             self._channel.wait(1.0)
+
+    def _handle_request(self, worker: Worker) -> str:
+        if self.prepare_if_destroyed():
+            return TEARDOWN_OUTCOME
+        guard = LastCopyGuard(self._local, self._channel, worker)
+        outcome = self._switch_over(guard)
+        was_promoted = guard.await_clients()
+        return self._switch_over(guard) if was_promoted else outcome
 
     def _switch_over(self, guard: LastCopyGuard) -> str:
         guard.before_switchover()
-        outcome = self._shutdown.switch_over(time.monotonic() + PRESTOP_SWITCHOVER_S)
+        request = SwitchoverRequest(
+            deadline=time.monotonic() + PRESTOP_SWITCHOVER_S,
+            excluded=guard.unfit_targets(),
+            is_urgent=self._local.pod_deleted.is_set(),  # The hook of a force-deleted Pod gets only a second.
+        )
+        outcome = self._shutdown.switch_over(request)
         self._local.log.info(SOURCE, outcome)
         guard.after_switchover()
         self._shutdown.prepare_exit()

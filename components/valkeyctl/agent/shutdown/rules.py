@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from valkeyctl.agent.server.state import MAX_ACK_AGE_S, ServerState
-from valkeyctl.dataplane.copies import Copy, Flaw, flaw_of, is_good
+from valkeyctl.dataplane.copies import MAX_SILENCE_S, Copy, Flaw, flaw_of, is_good
+from valkeyctl.dataplane.info import ListedReplica
+from valkeyctl.dataplane.model import Address
 
 RESERVE_S = 20.0
 """Seconds of the Pod's grace period that are left for a switchover and the shutdown if no replica connects."""
@@ -48,16 +50,36 @@ class ShardPods:
 
     def copies(self, state: ServerState, offset: int) -> list[Copy]:
         """Return the copies of the replicas that the primary in `state` lists, with their lag behind `offset`."""
-        return [
-            Copy(
-                # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
-                has_data=replica.offset > 0 or state.offset == 0,
-                lag_bytes=max(0, offset - replica.offset),
-                silent_s=replica.lag_s or 0,
-                pod_terminating=self.surviving is not None and replica.at.host not in self.surviving,
-            )
-            for replica in state.online_replicas
-        ]
+        return [_copy_of(replica, state, offset, self.surviving) for replica in state.online_replicas]
+
+
+def _copy_of(replica: ListedReplica, state: ServerState, offset: int, surviving: frozenset[str] | None = None) -> Copy:
+    return Copy(
+        # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
+        has_data=replica.offset > 0 or state.offset == 0,
+        lag_bytes=max(0, offset - replica.offset),
+        silent_s=replica.lag_s or 0,
+        pod_terminating=surviving is not None and replica.at.host not in surviving,
+    )
+
+
+def _can_catch_up(copy: Copy) -> bool:
+    """Return whether `copy` is a good copy, or becomes one while writes are paused."""
+    return flaw_of(copy) in (None, Flaw.BEHIND)
+
+
+def unfit_targets(state: ServerState, shard: ShardPods) -> frozenset[Address]:
+    """Return the replicas that cannot become good copies, or none if no other is left: any may outlive the primary."""
+    copies = dict(zip(state.online_replicas, shard.copies(state, state.offset), strict=True))
+    unfit = frozenset(replica.at for replica, copy in copies.items() if not _can_catch_up(copy))
+    return unfit if len(unfit) < len(copies) else frozenset()
+
+
+def is_dispensable(state: ServerState, offset: int) -> bool:
+    """Return whether the server in `state` follows a primary, or has a replica that is a good copy as of `offset`."""
+    if state.is_replica:
+        return state.linked and state.link_idle_s < MAX_SILENCE_S
+    return any(is_good(_copy_of(replica, state, offset)) for replica in state.online_replicas)
 
 
 class Step(Enum):
@@ -88,7 +110,7 @@ class Progress:
 
 def decide(state: ServerState, shard: ShardPods, progress: Progress) -> Step:
     """Return the next step for the primary whose latest poll is `state`."""
-    connected = [copy for copy in shard.copies(state, state.offset) if flaw_of(copy) in (None, Flaw.BEHIND)]
+    connected = [copy for copy in shard.copies(state, state.offset) if _can_catch_up(copy)]
     if not connected:
         return Step.AWAIT_REPLICA
     if progress.writes_paused:

@@ -9,6 +9,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
+from valkeyctl.agent.failover.disk import DiskSwitchover
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus
@@ -22,6 +23,7 @@ from valkeyctl.agent.reporter import ClusterStatusReporter
 from valkeyctl.agent.server import client
 from valkeyctl.agent.server.monitor import CLUSTER_POLL
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.agent.shutdown.deleted_pod import DeletedPodShutdown
 from valkeyctl.agent.shutdown.prestop import PreStop
 from valkeyctl.agent.startup.cluster import ClusterStartPolicy
 from valkeyctl.agent.startup.gate import StartupGate
@@ -44,7 +46,8 @@ class ClusterAgent:
         self.gate = StartupGate(local, self._policy)
         self._takeover = TakeoverLoop(local, self._status, self.peers)
         self._busy = ClusterBusyGuard(local, self._status, self.peers)
-        self._pre_stop = PreStop(local, ClusterShutdown(local))
+        self._shutdown = ClusterShutdown(local)
+        self._pre_stop = PreStop(local, self._shutdown)
         local.monitor.listeners += [
             self.gate.on_poll,
             self._status.record_poll,
@@ -68,11 +71,13 @@ class ClusterAgent:
         return {self._peer_api.path: self._peer_api.route(self._status_for)}
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle takeover, a busy server, the preStop hook and reconciles."""
+        """Start the threads that handle takeover, a busy server, a full disk, the shutdown and reconciles."""
         threads.start("upstream", 10.0, self._upstream.run)
         threads.start("takeover", 10.0, self._takeover.run)
         threads.start("busy", 30.0, self._busy.run)
         threads.start("prestop", 30.0, self._pre_stop.run)
+        threads.start("deleted-pod", API_HEARTBEAT_S, DeletedPodShutdown(self.local, self._shutdown).run)
+        threads.start("disk", API_HEARTBEAT_S, DiskSwitchover(self.local, self._shutdown).run)
         policy = ClusterReconcilePolicy(self.local.environment)
         threads.start("leader", API_HEARTBEAT_S, Leader(self.local, self.peers, policy).run)
 

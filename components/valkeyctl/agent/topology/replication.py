@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
+from valkeyctl.agent.failover.disk import DiskSwitchover
 from valkeyctl.agent.http import Request, Response, Route
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
@@ -24,6 +25,7 @@ from valkeyctl.agent.recovery.busy import ReplicationBusyGuard
 from valkeyctl.agent.reporter import ReplicationStatusReporter, StatusReporter
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.monitor import REPLICATION_POLL
+from valkeyctl.agent.shutdown.deleted_pod import DeletedPodShutdown
 from valkeyctl.agent.shutdown.prestop import PreStop, ReplicationShutdown
 from valkeyctl.agent.source import report as source_report
 from valkeyctl.agent.source.follower import SourceFollower
@@ -78,7 +80,8 @@ class ReplicationAgent:
         self._source = SourceLoop(local, status, group)
         self._policy = ReplicationStartPolicy(local, status, group, self.mode)
         self.gate = StartupGate(local, self._policy)
-        self._pre_stop = PreStop(local, ReplicationShutdown(local, status, self.mode))
+        self._shutdown = ReplicationShutdown(local, status, self.mode)
+        self._pre_stop = PreStop(local, self._shutdown)
         self._busy = ReplicationBusyGuard(local, status, group, self.mode)
         local.monitor.listeners += [
             self.gate.on_poll,
@@ -106,10 +109,14 @@ class ReplicationAgent:
         return {**own, **self.mode.routes()}
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle failover, a busy server, the preStop hook, the source and reconciles."""
+        """Start the threads for failover, a busy server, a full disk, the shutdown, the source and reconciles."""
         self.mode.start(threads)
         threads.start("busy", 30.0, self._busy.run)
         threads.start("prestop", 30.0, self._pre_stop.run)
+        separate = self.local.with_own_api()
+        threads.start("deleted-pod", API_HEARTBEAT_S, DeletedPodShutdown(separate, self._shutdown, self.mode).run)
+        if self.mode.is_automatic:
+            threads.start("disk", API_HEARTBEAT_S, DiskSwitchover(separate, self.mode).run)
         threads.start("source", 120.0, self._source.run)
         if self.local.environment.hosts_file is not None:
             threads.start("hosts", API_HEARTBEAT_S, HostSync(self.local.with_own_api(), self._group.dns).run)

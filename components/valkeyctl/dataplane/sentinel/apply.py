@@ -118,6 +118,7 @@ class MonitorReconciler(Reconciler[SentinelsView, Action]):
         servers: Discovers the servers' Pods. They have their own pool, because they have other credentials.
         monitor_as: The credentials with which the Sentinels authenticate to the servers. Only Sentinels receive them.
         routing: Moves the clients in a switchover.
+        is_urgent: Whether a switchover starts at once, instead of at the moment that makes the write gap shortest.
     """
 
     spec: SentinelSpec
@@ -128,6 +129,7 @@ class MonitorReconciler(Reconciler[SentinelsView, Action]):
     monitor_as: Credentials
     routing: Routing = NO_ROUTING
     planner: Callable[[SentinelSpec, SentinelsView], Plan[Action]] = plan_until_reachable
+    is_urgent: bool = False
 
     def __post_init__(self) -> None:
         sentinels = partial(query_sentinels, self.sentinel_pool, self.spec)
@@ -187,6 +189,7 @@ class MonitorReconciler(Reconciler[SentinelsView, Action]):
             leader=step.sentinel,
             sentinels={one: PooledServer(self.sentinel_pool, self._sentinels.endpoints[one]) for one in voters},
             pool=self.server_pool,
+            is_urgent=self.is_urgent,
         ).run()
 
     def summarize(self, view: SentinelsView) -> str:

@@ -42,10 +42,12 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
     leader: Member
     sentinels: Mapping[Member, Server]
     pool: ConnectionPool
+    is_urgent: bool = False
 
     def run(self, catch_up_s: float = CATCH_UP_S) -> None:
-        """Wait for the moment that makes the write gap shortest, and switch over as `SwitchoverDriver.run` does."""
-        Poll("the Sentinel's next INFO", 1.2, _SENTINEL_POLL_S).until(self._is_info_due_soon)
+        """Switch over as `SwitchoverDriver.run` does. Unless `is_urgent`, await the moment of the shortest gap."""
+        if not self.is_urgent:
+            Poll("the Sentinel's next INFO", 1.2, _SENTINEL_POLL_S).until(self._is_info_due_soon)
         super().run(catch_up_s)
 
     def _is_info_due_soon(self) -> bool:

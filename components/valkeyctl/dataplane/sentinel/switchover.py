@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
 from valkeyctl.dataplane.replication.model import ServerView
@@ -65,12 +66,8 @@ def set_info_period(state: SentinelState, builder: PlanBuilder[Action], *, fast:
             builder.add(SetInfoPeriod(member, after))
 
 
-MAX_LAG_BYTES = 16 * 1024 * 1024
-"""Maximum lag of a switchover target, in bytes. Any network transfers this in a fraction of a second."""
-
-
 def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Preference | None:
-    """Plan a switchover once the target has nearly caught up and a Sentinel is certain to select it.
+    """Plan a switchover once the target is a good copy and a Sentinel is certain to select it.
 
     Return the member that the priorities should favor, or None.
     """
@@ -83,7 +80,7 @@ def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Prefe
     target = _announced_address(state, primary, replica) if replica is not None else None
     healthy = [member for member in state.agreeing if state.monitoring[member].is_healthy]
     ready = len(healthy) >= majority(state.spec.sentinels) and not state.disagreeing
-    if replica is None or target is None or not _is_caught_up(state, primary, replica) or not ready or builder.actions:
+    if replica is None or target is None or not _is_good_copy(state, primary, replica) or not ready or builder.actions:
         builder.symptom(wanted, f"it is ready for a switchover from {primary.member}")
         # Keep the adjusted priorities while other steps run first.
         return preference if ready and builder.actions else None
@@ -119,9 +116,13 @@ def _reaches_majority(state: SentinelState, member: Sentinel) -> bool:
     return reached >= max(state.monitoring[member].quorum, majority(len(others) + 1))
 
 
-def _is_caught_up(state: SentinelState, primary: ServerView, replica: ServerView) -> bool:
-    """Return whether the target's lag is small enough for the write pause to be short."""
-    return state.is_in_sync(replica) and primary.history.offset - replica.history.offset <= MAX_LAG_BYTES
+def _is_good_copy(state: SentinelState, primary: ServerView, replica: ServerView) -> bool:
+    copy = Copy(
+        has_data=state.is_in_sync(replica),
+        lag_bytes=primary.history.offset - replica.history.offset,
+        pod_terminating=replica.endpoint.terminating,
+    )
+    return is_good(copy)
 
 
 def _announced_address(state: SentinelState, primary: ServerView, replica: ServerView) -> Address | None:

@@ -13,6 +13,7 @@ from tests.unit.dataplane.sentinel.views import (
     with_server,
 )
 from tests.unit.dataplane.sentinel.world import NAME, formed, member, spec_of
+from valkeyctl.dataplane.copies import MAX_LAG_BYTES
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.replication.model import History
 from valkeyctl.dataplane.sentinel import steps
@@ -64,7 +65,7 @@ def test_switchover_waits_for_the_last_sentinel_to_read_the_priorities_unless_it
 
 def test_no_switchover_to_lagging_replica() -> None:
     world = formed(spec_of(members=2, requested_primary=member(1)))
-    assert planned(with_server(world.view(), 0, history=History("stream", 1 << 30)), world.spec) == ()
+    assert planned(with_server(world.view(), 0, history=History("stream", 2 * MAX_LAG_BYTES)), world.spec) == ()
 
 
 def test_priorities_are_set_before_switchover_and_restored_after() -> None:

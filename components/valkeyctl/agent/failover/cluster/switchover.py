@@ -5,11 +5,12 @@ from __future__ import annotations
 import time
 from contextlib import closing
 
-from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover
+from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover, SwitchoverRequest
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink
 from valkeyctl.dataplane.cluster.switchover import switch_over
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
+from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.wait import Poll
 
 
@@ -34,6 +35,10 @@ class ClusterShutdown(ShutdownSwitchover):
     """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
     _POLL_S = 0.05
 
+    def connect_to_replica(self, address: Address) -> ServerConnection:
+        """Return an authenticated connection to a replica that the local server lists. Raises OSError."""
+        return self._local.connect_to(address.host, address.port)
+
     def prepare_exit(self) -> None:
         """Do nothing, because no fence can interrupt the shutdown of a cluster node."""
 
@@ -43,12 +48,12 @@ class ClusterShutdown(ShutdownSwitchover):
             if link.execute(("CONFIG", "GET", "shutdown-on-sigterm"))[0] == [b"shutdown-on-sigterm", b"failover"]:
                 link.execute(("CONFIG", "SET", "shutdown-on-sigterm", "default"))
 
-    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
+    def _switch_to(self, replica: ListedReplica, request: SwitchoverRequest) -> None:
         host = replica.at.host
         version = self._monitor.state.fields.get("valkey_version", "")
-        attempt_deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
+        attempt_deadline = min(request.deadline, time.monotonic() + self._ATTEMPT_S)
         try:
-            with self._local.connect_to(host, replica.at.port) as link, closing(ServerLink(self._local.connect)) as own:
+            with self.connect_to_replica(replica.at) as link, closing(ServerLink(self._local.connect)) as own:
                 if failover_disabled(link):
                     self._log.info(
                         SOURCE, f"skipping replica {host}: cluster-replica-no-failover is set, as for a pause"

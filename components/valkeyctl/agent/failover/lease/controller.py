@@ -60,6 +60,8 @@ DEMOTE_RETRY_S, IDLE_INTERVAL_S = 0.1, 0.5
 """Seconds between demotion attempts, and the maximum seconds between checks of the soft deadline."""
 SWITCHOVER_RETRY_S = 15.0
 """Seconds before a failed switchover is retried."""
+URGENT_RETRY_S = 3.0
+"""The same for a primary that rejects writes anyway, so that another attempt delays no client."""
 MAX_WRITABLE_S = 1e9
 SOURCE = "lease"
 
@@ -99,10 +101,11 @@ class LeaseController(Routing):
         self._server = FencedServer(local, self.fence, clock)
         self.in_sync: frozenset[Member] = frozenset()
         self.switchover_deadline = float("-inf")
+        self.switchover_excluded = frozenset[Address]()
+        """The replicas that the agent's own request for a switchover excludes, until `switchover_deadline`."""
         self._failsafe_at = float("-inf")
         self._retry_switchover_at = float("-inf")
         self._queried_at = float("-inf")
-        self._disk_switchover_at = float("-inf")
         self.shutting_down = False
         """Whether the local server is about to stop. It is not promoted again until a new process has started."""
         self._retired: HolderIdentity | None = None
@@ -278,8 +281,13 @@ class LeaseController(Routing):
                 switchover_on_stop=self._now() < self.switchover_deadline,
                 shutting_down=self.shutting_down,
                 retry_switchover_at=self._retry_switchover_at,
-                disk_switchover_at=self._disk_switchover_at,
+                excluded_targets=self._excluded_targets(state),
             )
+
+    def _excluded_targets(self, state: ServerState) -> frozenset[Member]:
+        if self._now() >= self.switchover_deadline:
+            return frozenset()
+        return frozenset(m for m, replica in self._replicas(state).items() if replica.at in self.switchover_excluded)
 
     def _status(self, state: ServerState) -> LeaseSection:
         until = self.fence.until
@@ -493,9 +501,8 @@ class LeaseController(Routing):
         can_start = to in replicas and within_s > 0
         connect = self._peers.connect_to
         if not (can_start and drive_switchover(self._local, connect, self, to, replicas, within_s, self._clock)):
-            self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
-        elif self._local.disk_error(state):
-            self._disk_switchover_at = self._now()
+            retry_s = URGENT_RETRY_S if self._local.disk_error(state) else SWITCHOVER_RETRY_S
+            self._retry_switchover_at = self._now() + retry_s
 
     def route_to(self, primary: Member, timeout_s: float, /) -> None:
         """Route the clients in a switchover. The query makes the new primary's agent poll its server."""

@@ -13,6 +13,7 @@ from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseContr
 from valkeyctl.agent.failover.lease.fencing import BootClock, PersistentState, Timing, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
 from valkeyctl.agent.failover.lease.peers import PATH, PROBE_TIMEOUT_S, LeasePeers
+from valkeyctl.agent.failover.switchover import SwitchoverRequest
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.api import InvalidMessageError
@@ -119,20 +120,20 @@ class LeaseFailover(FailoverMode):
             return StartAs("the Lease determines the primary")
         return StartAs(f"{holder.member} holds the Lease", replica_of=holder.member)
 
-    def switch_over(self, deadline: float) -> str:
-        """Switch over before the server stops, wait for the result, and return it as a log message.
+    def switch_over(self, request: SwitchoverRequest) -> str:
+        """Switch over, wait for the result, and return it as a log message.
 
-        `deadline` is a `time.monotonic` value. Returns immediately if the server is not a primary. A primary that is
-        briefly unresponsive, as during the fork for a full sync, still counts as one while its fence is armed.
+        Returns immediately if the server is not a primary. A primary that is briefly unresponsive, as during the fork
+        for a full sync, still counts as one while its fence is armed.
         After a failure, it remains the primary until `prepare_shutdown`, so that no replica takes over too early.
         """
         began_at = time.monotonic()
         was_primary = False
-        for _ in Poll("the switchover", deadline + MAX_OVERTIME_S - began_at, BUSY_INTERVAL_S / 2):
+        for _ in Poll("the switchover", request.deadline + MAX_OVERTIME_S - began_at, BUSY_INTERVAL_S / 2):
             now = time.monotonic()
             state = self._monitor.refresh(POLL_TIMEOUT_S)
             # The transfer and the target's own write precede the switchover of the servers.
-            if now > deadline + 2 * self._lease_client.write_s and not state.is_replica:
+            if now > request.deadline + 2 * self._lease_client.write_s and not state.is_replica:
                 break
             if state.phase is ServerPhase.UNRESPONSIVE and self._controller.fence.until is not None:
                 continue
@@ -143,7 +144,8 @@ class LeaseFailover(FailoverMode):
                     return "switchover complete: the server is a replica now"
                 return "no switchover needed: the server is a replica"
             was_primary = True
-            self._controller.switchover_deadline = boot_time() + (deadline - now)
+            self._controller.switchover_excluded = request.excluded
+            self._controller.switchover_deadline = boot_time() + (request.deadline - now)
             self._wake.set()
             if not self._controller.in_sync and now - began_at > NO_REPLICA_TIMEOUT_S:
                 return "switchover skipped: no replica is in sync"

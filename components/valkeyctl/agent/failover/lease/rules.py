@@ -44,12 +44,6 @@ A replica whose last acknowledgment is more than this before the primary had too
 """
 UNLEASED_WRITES_S = 3.0
 """Seconds that a server promoted by a user's `FAILOVER` may accept writes before the Lease names it."""
-DISK_SWITCHOVER_INTERVAL_S = 300.0
-"""Minimum seconds between two switchovers that one member starts because of a disk failure.
-
-A restarted server reports a healthy disk until its first write. Without this limit, the primary role would rotate
-endlessly when all volumes are full.
-"""
 
 
 def without_automatic_failover(state: LeaseState) -> Action:
@@ -158,7 +152,7 @@ def _needs_failsafe(state: LeaseState) -> bool:
 
 
 def _start_switchover(state: LeaseState) -> Action | None:
-    """Start a switchover if one is requested or the local disk fails, and a replica is ready. Otherwise return None."""
+    """Start a switchover if one is requested and a replica is ready. Otherwise return None."""
     if (
         state.lease is None
         or state.spec is None
@@ -169,8 +163,7 @@ def _start_switchover(state: LeaseState) -> Action | None:
     # Follow only the request in the Lease. The cached spec can be stale and would undo a switchover by `pulumi up`.
     requested = None if state.lease.switchover_target == state.me.member else state.lease.switchover_target
     any_target = state.switchover_on_stop or state.lease.switchover_to_any or state.me.member not in state.spec.members
-    disk_fails = _needs_disk_switchover(state)
-    if not any_target and not disk_fails and requested not in state.in_sync:
+    if not any_target and requested not in state.in_sync:
         return None
     if state.remaining_s < state.timing.soft_s / 2:
         # Renew first: the transfer must end before the deadline.
@@ -180,30 +173,20 @@ def _start_switchover(state: LeaseState) -> Action | None:
     best = next(iter(_switchover_targets(state, state.spec, state.peers, requested)), None)
     # Ignore a request that would move the role from a working disk to a failing one.
     is_requested = best is not None and best.member == requested and (best.disk_ok or not state.own.disk_ok)
-    has_better_disk = best is not None and disk_fails and best.disk_ok
-    if best is None or not (any_target or is_requested or has_better_disk):
+    if best is None or not (any_target or is_requested):
         return None
-    why = "the local server rejects writes because of a disk error" if disk_fails else "switchover requested"
-    return TransferLease(best.identity, stay_primary=True, why=why)
-
-
-def _needs_disk_switchover(state: LeaseState) -> bool:
-    """Return whether the local server rejects writes because of its disk and should switch over to a replica."""
-    return (
-        not state.own.disk_ok
-        and bool(state.in_sync)
-        and state.now - state.disk_switchover_at >= DISK_SWITCHOVER_INTERVAL_S
-    )
+    return TransferLease(best.identity, stay_primary=True, why="switchover requested")
 
 
 def _switchover_targets(
     state: LeaseState, spec: ReplicationSpec, peers: Mapping[Member, LeaseSection], wanted: Member | None
 ) -> list[LeaseSection]:
     """Return the possible switchover targets, best first. `wanted` is the requested member."""
+    eligible = state.in_sync - state.excluded_targets
     ready = [
         status
         for member, status in peers.items()
-        if member in state.in_sync and member in spec.members and status.api_reachable and status.is_settled_replica
+        if member in eligible and member in spec.members and status.api_reachable and status.is_settled_replica
     ]
     return best_first(
         ready, lambda status: Candidate(status.member, disk_ok=status.disk_ok, requested=status.member == wanted)

@@ -177,10 +177,10 @@ class LeaseState:
         in_sync: The replicas that were in sync when the local server was last observed as the primary.
         candidates: The members that may take the Lease from this holder.
         no_takeover_until: Until when this member has granted failsafe mode, and so must not take over.
-        switchover_on_stop: Whether the local server is about to stop and should switch over first.
+        switchover_on_stop: Whether the local server should switch over, because it stops or cannot serve.
         shutting_down: Whether the local server is about to stop without a switchover and must not accept writes.
         retry_switchover_at: The earliest time to retry a failed switchover.
-        disk_switchover_at: When the local server last switched over while its disk was failing.
+        excluded_targets: The replicas that the local request for a switchover excludes.
     """
 
     now: float
@@ -216,7 +216,7 @@ class LeaseState:
     switchover_on_stop: bool = False
     shutting_down: bool = False
     retry_switchover_at: float = float("-inf")
-    disk_switchover_at: float = float("-inf")
+    excluded_targets: frozenset[Member] = field(default_factory=frozenset[Member])
 
     @property
     def lease(self) -> PrimaryLease | None:

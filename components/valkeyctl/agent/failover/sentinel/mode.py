@@ -10,16 +10,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import closing
 from dataclasses import replace
 
 from valkeyctl.agent.failover.base import FailoverMode, StartAs, link_silence_s
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, StuckFailovers
 from valkeyctl.agent.failover.sentinel.forced import force_failover
-from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler
+from valkeyctl.agent.failover.sentinel.isolation import IsolationFence
 from valkeyctl.agent.failover.sentinel.rules import StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet, SentinelUserSync
-from valkeyctl.agent.failover.switchover import SOURCE, GroupSwitchover
+from valkeyctl.agent.failover.sentinel.switchover import SentinelSwitchover
+from valkeyctl.agent.failover.switchover import SwitchoverRequest
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
@@ -30,14 +30,10 @@ from valkeyctl.agent.server.client import Command, MalformedReplyError, RawError
 from valkeyctl.agent.server.state import ServerState, in_sync_replicas
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.agent.timeouts import DelayStart
-from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
-from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Member, pluralize
-from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile import loop
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
-from valkeyctl.kube.records.desired_state import read_desired_state
+from valkeyctl.dataplane.wait import Poll
 
 PRIORITY = "replica-priority"
 FAST_POLL_S, SLOW_POLL_S = 0.1, 2.0
@@ -53,6 +49,8 @@ PRIORITY_RESET_S = 30.0
 """Seconds after which a `replica-priority` changed for a switchover counts as abandoned and is reset."""
 REPLY_EXPIRY_S = 30.0
 """Seconds for which the Sentinels' last replies are trusted if the local server's state does not match them."""
+SUCCESSOR_TIMEOUT_S = 2.0
+"""Seconds from SIGTERM until a force-deleted Pod is killed."""
 
 
 class SentinelMode(FailoverMode):
@@ -139,16 +137,24 @@ class SentinelMode(FailoverMode):
             self._failovers.abort_if_stuck(spec.name, quorum, spec.failover_timeout_ms, stuck=stuck)
 
     def on_exit(self) -> None:
-        """Force a failover if the server was the primary and exited without its preStop hook."""
-        if self._group.last_upstream is None and not (self._reporter.stopping or self._desired.has_source):
+        """Force a failover if the server was the primary, and its preStop hook did not run or was cut short."""
+        is_orderly = self._reporter.stopping and not self._local.pod_deleted.is_set()
+        if self._group.last_upstream is None and not (is_orderly or self._desired.has_source):
             force_failover(self.sentinels, self._desired.member_at, self._local.log)
 
-    def switch_over(self, deadline: float) -> str:
+    def before_agent_exit(self) -> None:
+        """In a force-deleted Pod, stay until the switchover or the forced failover has replaced the local primary."""
+        if self._local.pod_deleted.is_set() and self._group.last_upstream is None:
+            Poll("a successor", SUCCESSOR_TIMEOUT_S, FAST_POLL_S).until(
+                lambda: self.sentinels.reported_primary(self.sentinels.query()) != self._env.member
+            )
+
+    def switch_over(self, request: SwitchoverRequest) -> str:
         """Switch over through the Sentinels; see `FailoverMode.switch_over`."""
         if not self.is_authoritative:
             # Bypass Sentinels that no longer monitor the group, so that a teardown does not register it again.
-            return super().switch_over(deadline)
-        return SentinelSwitchover(self._local, self._group, self, self.sentinels).switch_over(deadline)
+            return super().switch_over(request)
+        return SentinelSwitchover(self._local, self._group, self, self.sentinels).switch_over(request)
 
     def refresh_primary(self) -> Member | None:
         """Query the Sentinels and return `primary`, or None during their failover."""
@@ -169,8 +175,9 @@ class SentinelMode(FailoverMode):
         return "a replica or another Sentinel rejects a Sentinel's password" if is_rejected else ""
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that follow the Sentinels and maintain their ACL user."""
+        """Start the threads that follow the Sentinels, fence an isolated primary, and maintain the Sentinels' user."""
         threads.start("failover", 30.0, self._run)
+        threads.start("isolation", 30.0, IsolationFence(self._local, self._group, self.sentinels).run)
         threads.start("sentinel-user", 30.0, SentinelUserSync(self._local, self.sentinels).run)
 
     def _run(self, worker: Worker) -> None:
@@ -426,51 +433,3 @@ class SentinelMode(FailoverMode):
         if isinstance(reply, RawErrorReply):
             self._local.log.error("sentinels", f"the local server rejected {command[0]}: {reply.text}")
         self._local.monitor.request_poll()
-
-
-class SentinelSwitchover(GroupSwitchover, Operation):
-    """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
-
-    _MIN_ATTEMPT_S = _API_TIMEOUT_S = 1.0
-
-    def __init__(self, local: LocalMember, group: ReplicationGroup, mode: FailoverMode, sentinels: SentinelSet) -> None:
-        super().__init__(local, group)
-        self._mode = mode
-        self._sentinels = sentinels
-        self._target: Member | None = None
-
-    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
-        member = self._group.desired.member_at(replica.at.host)
-        if member is None:
-            return
-        try:
-            self._reconcile(member, deadline - time.monotonic())
-        except ReconcileInterruptedError:
-            pass
-        except (ValkeyctlError, OSError) as error:
-            cause = error.problem if isinstance(error, ValkeyctlError) else error
-            self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {cause}")
-
-    def _reconcile(self, target: Member, timeout_s: float) -> None:
-        self._target = target
-        env = self._local.environment
-        group = self._group
-        desired = self._group.desired
-        if desired.current is None:
-            # The mount lags by a minute after a first `pulumi up`.
-            api = self._local.api().with_timeout(self._API_TIMEOUT_S)
-            desired.store(read_desired_state(api, env.namespace, env.instance))
-        if (state := desired.current) is not None:
-            work = sentinel_reconciler(self._local, group.dns, state, group.endpoints, self._mode.primary)
-            work = replace(work, spec=replace(work.spec, requested_primary=target), routing=group.routing)
-            with closing(work):
-                loop.run(work, deadline_s=timeout_s, operation=self)
-
-    def check_interrupted(self) -> None:
-        """End the reconcile once the server has stopped, or is a replica and the Sentinels report its successor."""
-        state = self._monitor.refresh(0.2)
-        desired = self._group.desired
-        if not state.serving or (
-            state.is_replica and desired.member_at(self._sentinels.query().certain_host) == self._target
-        ):
-            raise ReconcileInterruptedError("the switchover is complete")

@@ -16,6 +16,7 @@ from tests.unit.agent.failover.lease.servers import Server
 from tests.unit.agent.fakes import ONE, FakeMonitor, make_environment
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time
 from valkeyctl.agent.failover.lease.mode import LeaseFailover
+from valkeyctl.agent.failover.switchover import SwitchoverRequest
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ServerPhase
@@ -54,7 +55,9 @@ def lease_failover(folder: Path, busy: BusyServer, fence: str) -> LeaseFailover:
 
 
 def switch_over(failover: LeaseFailover) -> None:
-    assert failover.switch_over(time.monotonic() + 10.0) == "switchover skipped: no replica is in sync"
+    assert (
+        failover.switch_over(SwitchoverRequest(time.monotonic() + 10.0)) == "switchover skipped: no replica is in sync"
+    )
     assert failover.is_primary, "a replica that is behind must not take over before the hook has waited for it"
     failover.prepare_shutdown()
 
@@ -77,5 +80,8 @@ def test_busy_primary_is_demoted_before_shutdown(tmp_path: Path, stop: Callable[
 def test_unresponsive_replica_is_not_awaited(tmp_path: Path) -> None:
     """A replica needs no switchover, and may hang forever."""
     failover, began_at = lease_failover(tmp_path, BusyServer(), "replica\n"), time.monotonic()
-    assert failover.switch_over(began_at + LONG_WAIT_S) == "switchover skipped: the server is unresponsive"
+    assert (
+        failover.switch_over(SwitchoverRequest(began_at + LONG_WAIT_S))
+        == "switchover skipped: the server is unresponsive"
+    )
     assert time.monotonic() - began_at < TIMEOUT_S

@@ -1,0 +1,120 @@
+"""The fencing of a primary that the Sentinels may replace without its knowledge (ADR 0016).
+
+A failover needs enough Sentinels and a replica. A primary that still reaches the Sentinels, or all other members,
+would learn of one. A primary that reaches neither demotes itself, and `SentinelMode` assigns its role afterward.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import closing
+
+from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
+from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S
+from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember, PodEvents
+from valkeyctl.agent.member_status import PeerStatuses
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
+from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.server.client import ServerLink
+from valkeyctl.agent.server.state import ServerPhase, ServerState, in_sync_replicas
+from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.clients import demote
+from valkeyctl.dataplane.replication.model import NO_PRIMARY
+from valkeyctl.dataplane.sentinel.model import majority
+from valkeyctl.dataplane.wait import CLOCK, Clock
+from valkeyctl.kube.records.desired_state import SentinelConfig
+
+ACK_OVERDUE_S = 2.0
+"""Seconds without an acknowledgment after which a replica may be cut off. Replicas acknowledge once a second."""
+MIN_ISOLATION_S = 3.0
+"""Minimum seconds for which every query must fail, so that a busy machine does not count as a partition."""
+REPLY_MAX_AGE_S = 1.0
+"""Seconds for which the replies to another thread's query to the Sentinels are reused."""
+SOURCE = "sentinels"
+
+
+def can_fail_over_unseen(sentinels: SentinelConfig, responding: int) -> bool:
+    """Return whether the Sentinels that do not respond are enough for a failover. Pure."""
+    size = len(sentinels.addresses)
+    return size - responding >= max(sentinels.quorum, majority(size))
+
+
+def has_possible_successor(missing: Collection[Member], statuses: PeerStatuses) -> bool:
+    """Return whether one of the `missing` replicas may have been promoted, given their agents' `statuses`. Pure."""
+    return any(member not in statuses or statuses[member].is_primary for member in missing)
+
+
+def isolation_limit_s(sentinels: SentinelConfig) -> float:
+    """Return the seconds from the detection of a partition until the Sentinels may start a failover. Pure."""
+    return max(MIN_ISOLATION_S, sentinels.down_after_ms / 1000 - ACK_OVERDUE_S)
+
+
+class IsolationFence:
+    """The loop that demotes an isolated primary. It sends no request while all replicas acknowledge."""
+
+    def __init__(
+        self, local: LocalMember, group: ReplicationGroup, sentinels: SentinelSet, clock: Clock = CLOCK
+    ) -> None:
+        self._local = local
+        self._group = group
+        self._sentinels = sentinels
+        self._clock = clock
+        self._isolated_since: float | None = None
+
+    def run(self, worker: Worker) -> None:
+        """Call `check` with each poll of the local server until the agent stops."""
+        state = self._local.monitor.state
+        while worker.keep_running():
+            state = self._local.monitor.wait(after=state.number, timeout_s=POLL_WAIT_S)
+            self.check(state)
+
+    def check(self, state: ServerState) -> None:
+        """Demote the server in `state` if every check for `isolation_limit_s` has found it isolated. Never raises."""
+        if state.phase is ServerPhase.UNRESPONSIVE:
+            return
+        began_at = self._clock.now()
+        spec = self._sentinels.spec
+        if spec is None or not self._is_isolated(state, spec):
+            self._isolated_since = None
+        elif self._isolated_since is None:
+            self._isolated_since = began_at
+        elif began_at - self._isolated_since >= isolation_limit_s(spec):
+            self._demote()
+
+    def _is_isolated(self, state: ServerState, spec: SentinelConfig) -> bool:
+        missing = self._missing_replicas(state)
+        if not missing:
+            return False
+        quorum = self._sentinels.queried_since(self._clock.now() - REPLY_MAX_AGE_S)
+        if not can_fail_over_unseen(spec, len(quorum.replies)):
+            return False
+        return has_possible_successor(missing, self._group.peers.query(missing, PEER_TIMEOUT_S))
+
+    def _missing_replicas(self, state: ServerState) -> set[Member]:
+        """Return the members that do not acknowledge the server's writes, or none if it needs no fencing."""
+        desired = self._group.desired
+        current = desired.current
+        is_monitored = current is not None and current.formed and not desired.has_source
+        accepts_writes = state.is_primary and not state.failing_over
+        # If all Pods are deleted at once, the preStop hook waits for a new replica, which can sync only from a primary.
+        if not is_monitored or not accepts_writes or self._local.in_prestop.is_set():
+            return set()
+        return set(desired.others) - in_sync_replicas(state, desired.member_at, max_lag_s=ACK_OVERDUE_S).keys()
+
+    def _demote(self) -> None:
+        monitor = self._local.monitor
+        missing = self._missing_replicas(monitor.refresh(POLL_TIMEOUT_S))  # The queries may have taken seconds.
+        if not missing:
+            return
+        try:
+            with closing(ServerLink(self._local.connect)) as server:
+                demote(server, NO_PRIMARY)
+        except ValkeyctlError as error:
+            self._local.log.warning(SOURCE, f"cannot demote the isolated server: {error.problem}")
+            return
+        monitor.request_poll()
+        names = " or ".join(map(str, sorted(missing)))
+        line = f"demoted self: most Sentinels are unreachable, and may promote {names}"
+        PodEvents(self._local, SOURCE).warn("PrimaryIsolated", line)
