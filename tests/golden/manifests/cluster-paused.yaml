@@ -243,6 +243,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - apps
   resourceNames:

@@ -200,6 +200,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - apps
   resourceNames:

@@ -370,6 +370,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - apps
   resourceNames:
@@ -518,6 +519,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - apps
   resourceNames:

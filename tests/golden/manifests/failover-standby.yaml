@@ -434,6 +434,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - apps
   resourceNames:

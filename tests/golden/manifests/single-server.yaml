@@ -532,6 +532,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - apps
   resourceNames:
