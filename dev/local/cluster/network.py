@@ -103,6 +103,9 @@ def make_fabric(layout: Layout, control_plane: Machine) -> None:
         )
     _ip(control_plane, *(f"route replace {node.pods} via {node.address}" for node in layout.nodes))
     _ip(control_plane, f"route replace {layout.subnets.load_balancers} via {layout.nodes[0].address}")
+    # kube-router accepts a Pod's packet before kube-proxy can reject it for a Service without endpoints. The packet
+    # then arrives here untranslated. Refuse the connection, as kube-proxy would, instead of letting it time out.
+    _ip(control_plane, f"route replace local {layout.subnets.services} dev lo")
 
 
 def link_node(layout: Layout, node: Node, machine: Machine, control_plane: Machine) -> None:

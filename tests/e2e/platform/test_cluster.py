@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import yaml
@@ -63,6 +64,16 @@ def test_connect_to_unused_pod_ip_fails_fast(namespace: Namespace) -> None:
         assert error == "EHOSTUNREACH"
         assert int(wakeups) < 5
         assert float(seconds) < 1
+
+
+def test_service_without_endpoints_refuses_connections(kube: Kube, namespace: Namespace) -> None:
+    manifest = {"metadata": {"name": "empty"}, "spec": {"ports": [{"port": 6379}]}}
+    address = kube.create("services", namespace.name, manifest)["spec"]["clusterIP"]
+    namespace.server("client")
+    namespace.ready("client")
+    for _ in range(3):  # Until kube-router has the rules for a new Pod, kube-proxy refuses the connection by itself.
+        assert "Connection refused" in namespace.reply("client", address)
+        time.sleep(1)
 
 
 def test_kubelet_cannot_modify_another_node(kube: Kube) -> None:
