@@ -27,6 +27,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import request_switchover
 
 MODES = ("lease", "manual", "sentinel")
+SLOW_WRITE_S = 3.0
 PROXY_LAG_S = 0.7
 """Seconds for which a slow kube-proxy still routes to the previous endpoint."""
 
@@ -110,6 +111,22 @@ def test_clients_are_closed_once_and_get_no_error(mode: str, version: str) -> No
         assert promotions(pods) == (0, 1)
         assert "sync_full:0" in str(pods.execute(primary, "INFO", "stats"))
         assert pods.execute(FIRST, "CONFIG", "GET", "min-replicas-to-write") == ["min-replicas-to-write", "1"]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_clients_get_no_error_while_writes_to_the_api_server_are_slow(mode: str) -> None:
+    with running(mode, "9.1") as (pods, _):
+        with writer(through_service(pods, 0.0), "service") as client:
+            eventually(lambda: bool(client.acknowledged), pods)
+            pods.fake.fault = lambda method, _path: None if method == "GET" else SLOW_WRITE_S
+            time.sleep(SLOW_WRITE_S)  # Until a slow renewal is in flight.
+            assert "switchover complete" in run_prestop(pods, FIRST), pods.logs()
+            (primary,) = pods.primaries()
+            before = len(client.acknowledged)
+            eventually(lambda: len(client.acknowledged) > before, pods)
+        print(mode, round(client.gap_s, 2))  # noqa: T201
+        assert not client.errors, pods.logs()
+        assert_nothing_lost(pods, primary, client, "service")
 
 
 @pytest.mark.parametrize("mode", MODES)

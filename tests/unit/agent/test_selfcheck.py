@@ -122,6 +122,17 @@ def test_ordinary_event_is_not_reported_and_nothing_is_written(agent: Agent, eve
     assert (agent.reason(), agent.fake.now) == ("AgentsReady", version)
 
 
+def test_slow_dry_runs_do_not_add_up(agent: Agent) -> None:
+    both_in_flight = threading.Barrier(2, timeout=selfcheck.API_TIMEOUT_S)
+
+    def hold(method: str, _path: str) -> None:
+        if method == "PUT":
+            both_in_flight.wait()
+
+    agent.fake.fault = hold
+    assert agent.reason() == "AgentsReady"
+
+
 def test_agent_of_an_earlier_release_gives_no_condition(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(agents, "SELF_CHECK_PATH", "/unknown")
     assert agent.reason() == ""

@@ -11,6 +11,7 @@ import math
 import threading
 import time
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from enum import StrEnum
@@ -22,7 +23,7 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.threads import Threads
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.client import SHORT_WRITE_TIMEOUT_S, Api
 from valkeyctl.kube.api.credentials import substitute_token
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError, KubeError
 from valkeyctl.kube.api.objects import path_of
@@ -123,10 +124,14 @@ class SelfCheck:
             paths.append(primary_lease_path(env.namespace, env.instance))
         if env.architecture != CLUSTER:
             paths.append(slice_path(env.namespace, primary_service_name(env.instance)))
-        for path in paths:
+
+        def try_write(path: str) -> None:
             # The agents recreate a missing object, and a conflict is detected only after authorization.
             with suppress(ApiNotFoundError, ApiConflictError):
-                api.replace(f"{path}?dryRun=All", api.get(path))
+                api.with_timeout(SHORT_WRITE_TIMEOUT_S).replace(f"{path}?dryRun=All", api.get(path))
+
+        with ThreadPoolExecutor(len(paths)) as pool:  # In sequence, slow writes would outlast the caller's timeout.
+            list(pool.map(try_write, paths))
         env.discovery(api, [Member(0, 0)]).pods()  # Not this Pod, to which a scale-in may have revoked access.
 
     def _denied_verbs(self, api: Api) -> list[str]:
