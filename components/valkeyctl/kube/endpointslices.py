@@ -217,6 +217,22 @@ def write_endpoints(api: Api, namespace: str, instance: str, desired: DesiredEnd
     )
 
 
+def route_writes(api: Api, namespace: str, instance: str, primary: Endpoint) -> None:
+    """Point `-rw` at `primary` with a single write, and leave the rest to `write_endpoints`. Raises as that does."""
+    current = read_endpoints(api, namespace, instance)
+    for body in filter(None, changed_slices(current, primary_service_name(instance), (primary,)).values()):
+        write_slice(api, body)
+
+
+def dry_run_write(api: Api, namespace: str, instance: str) -> None:
+    """Pass a write of the slice of `-rw`, or else of the base slice, through admission. Raises KubeError."""
+    for name in (primary_service_name(instance), replicas_service_name(instance)):
+        with suppress(ApiNotFoundError):
+            path = slice_path(namespace, name)
+            api.replace(f"{path}?dryRun=All", api.get(path))
+            return
+
+
 def enable_owners(api: Api, namespace: str, instance: str) -> bool:
     """Make the next write convert the slices of release 0.2, and return whether there were any. Raises KubeError.
 

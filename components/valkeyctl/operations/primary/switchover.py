@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Done, Plan
@@ -19,10 +20,11 @@ from valkeyctl.dataplane.replication.clients import Routing
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Action
+from valkeyctl.dataplane.replication.switchover import FENCE_S
 from valkeyctl.dataplane.view import Role
-from valkeyctl.dataplane.wait import CLOCK
+from valkeyctl.dataplane.wait import CLOCK, Poll
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
+from valkeyctl.kube.endpointslices import DesiredEndpoints, dry_run_write, route_writes, write_endpoints
 from valkeyctl.operations.live_instance import LiveGroup
 from valkeyctl.operations.session import ReplicationSession
 
@@ -32,6 +34,9 @@ SWITCHOVER_TIMEOUT_S = 60.0
 """Timeout in seconds for a switchover."""
 IDLE_PROXY_S = 0.1
 """Seconds in which an idle kube-proxy applies a change of a Service."""
+ROUTING_TIMEOUT_S = 10.0
+"""Seconds for which the EndpointSlices may be unwritable before a step that needs them is refused."""
+_ROUTING_RETRY_S = 1.0
 
 
 GroupPlanner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
@@ -59,12 +64,43 @@ class GroupLoop(Routing):
 
     def switch_over(self, to: Member, current: Member) -> None:
         """Switch over through the failover mode, and record the new primary. Raises as `SwitchoverStrategy` does."""
+        self.require_routing(f"switch over from {current} to {to}")
         self.mode.switch_over(to, current, self)
         self.on_primary_changed(to)
 
+    def require_routing(self, action: str) -> None:
+        """Raise BlockedError unless `-rw` can be changed while a switchover makes clients wait. Read-only.
+
+        `action` completes "cannot …" in the error. Also raises the errors of the operation.
+        """
+        ref = self.group.ref
+        problem = ""
+        for _ in Poll("the EndpointSlices to be writable", ROUTING_TIMEOUT_S, _ROUTING_RETRY_S):
+            try:
+                dry_run_write(self.group.api.with_timeout(FENCE_S), ref.namespace, ref.instance)
+            except KubeError as error:
+                problem = error.problem
+                self.operation.check_interrupted()
+            else:
+                return
+        raise BlockedError(
+            f"cannot {action}, because the Services could not follow",
+            where=ref.instance,
+            cause=problem,
+            remedy="Repair what rejects or delays writes of EndpointSlices, such as an admission webhook, and run "
+            "`pulumi up` again.",
+        )
+
     def route_to(self, primary: Member, _timeout_s: float, /) -> None:
-        """Route the clients in the middle of a switchover. Unlike an agent, this process cannot test the route."""
-        self.on_primary_changed(primary)
+        """Route the clients in the middle of a switchover. Unlike an agent, this process cannot test the route.
+
+        Clients wait meanwhile, so every other write is left to `on_primary_changed`.
+        """
+        group = self.group
+        self.mode.last_primary = primary.ordinal
+        with suppress(KubeError):
+            if (endpoint := group.discovery().get(primary)) is not None:
+                route_writes(group.api, group.ref.namespace, group.ref.instance, endpoint)
         CLOCK.sleep(IDLE_PROXY_S)
 
     def on_primary_changed(self, primary: Member) -> None:

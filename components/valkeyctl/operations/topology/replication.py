@@ -287,10 +287,15 @@ class _UpdateLoop(GroupLoop):
         self.source = SourceUpdate(session, context, self)
         self.last_view: ReplicationView | None = None
         self.primary_moved = False
+        self._recorded_primary = mode.last_primary
         self._desired = session.desired
         self._reporter = context.reporter
         self._pods = pods
         self._endpoints = EndpointUpdater(session.api, session.ref.namespace, session.ref.instance, context)
+
+    def route_to(self, primary: Member, timeout_s: float, /) -> None:
+        self.primary_moved = True
+        super().route_to(primary, timeout_s)
 
     def on_primary_changed(self, primary: Member) -> None:
         self.primary_moved = True
@@ -310,7 +315,8 @@ class _UpdateLoop(GroupLoop):
             return waiting
         current = spec_with_fresh_primary(view, self.mode, spec)
         primary = settled_primary(ReplicationState(current, view))
-        if primary is not None and primary.ordinal != self.mode.last_primary:
+        is_status_behind = self._recorded_primary != self.mode.last_primary
+        if primary is not None and (is_status_behind or primary.ordinal != self.mode.last_primary):
             self._record_primary(primary)
         # Update the endpoints now, because the rest of the plan may wait a long time for a missing member.
         self._endpoints.update(current, view)
@@ -322,6 +328,7 @@ class _UpdateLoop(GroupLoop):
     def _record_primary(self, primary: Member) -> None:
         """Record the primary for this and later updates: the former one may return and still claim the role."""
         self.mode.last_primary = primary.ordinal
+        self._recorded_primary = primary.ordinal
         self._reporter.write(
             replace(self._reporter.status, primaries={"s0": pod_name(self._desired.instance, primary)})
         )
