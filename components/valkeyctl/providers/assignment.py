@@ -182,9 +182,13 @@ class AssignmentProvider(Provider):
         is_up_to_date = refreshed is not None and refreshed.up_to_date
         is_paused = olds.get("paused") or news.get("paused")
         may_need_repair = not is_up_to_date and not is_paused
-        if query.moving or may_need_repair:
-            return read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
-        return None
+        if not (query.moving or may_need_repair):
+            return None
+        observed = read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
+        if observed.problem and refreshed is not None:
+            # A lost Kubernetes node causes that timeout, and the refresh has found the Pods to replace.
+            return replace(observed, rollout=refreshed.rollout)
+        return observed
 
 
 def _drift_query(olds: Props, news: Props) -> DriftQuery:

@@ -65,6 +65,7 @@ class FakeApi:
         fault: Called with the method and path of each request. An int is returned as the error status, a float delays a
             non-watch request by that many seconds, and None has no effect.
         finalizers: Paths of objects that only get a `deletionTimestamp` when deleted.
+        stranded: UIDs of Pods without a kubelet, which only a forced deletion removes.
         budget: Maps a Pod's path to the reason why its eviction is refused, or to "" to allow it.
         admission: Maps the old and new object to the reason why an update or its dry run is refused, or to "".
         compacted: Watches that start at or below this resourceVersion get 410 Gone.
@@ -80,6 +81,7 @@ class FakeApi:
         self.revoked_tokens: set[str] = set()
         self.denied_verbs: set[str] = set()
         self.finalizers: set[str] = set()
+        self.stranded: set[str] = set()
         self.budget: Callable[[str], str] = lambda _path: ""
         self.admission: Callable[[Object, Object], str] = lambda _known, _changed: ""
         self._version = 0
@@ -314,7 +316,8 @@ class FakeApi:
             preconditions = (body or {}).get("preconditions") or {}
             if preconditions.get("uid", stored["metadata"]["uid"]) != stored["metadata"]["uid"]:
                 return self._status(409, "another uid", "Conflict")
-            if path in self.finalizers:
+            awaits_kubelet = stored["metadata"]["uid"] in self.stranded and (body or {}).get("gracePeriodSeconds") != 0
+            if path in self.finalizers or awaits_kubelet:
                 stored["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
             else:
                 self.remove(path)

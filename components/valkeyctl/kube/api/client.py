@@ -189,13 +189,15 @@ class Api:
             body = self._completed(body)
         return self._send("PATCH", url, body, "application/apply-patch+yaml")
 
-    def delete(self, path: str, *, uid: str | None = None, orphan: bool = False) -> bool:
+    def delete(self, path: str, *, uid: str | None = None, orphan: bool = False, force: bool = False) -> bool:
         """Delete an object, only if it has `uid` when that is given. Returns False if it does not exist. Idempotent.
 
-        With `orphan`, its dependents are kept.
+        With `orphan`, its dependents are kept. With `force`, a Pod is removed without waiting for its kubelet.
         """
         policy = "Orphan" if orphan else "Background"
         body: Object = {"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy}
+        if force:
+            body["gracePeriodSeconds"] = 0
         try:
             self._send("DELETE", path, {**body, "preconditions": {"uid": uid}} if uid else body)
         except ApiNotFoundError:

@@ -301,8 +301,7 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
         setting = f"{_image_setting(state)}: {state.image}" if state.image else _image_setting(state)
         yield f"check {setting} (the name, the tag, and that the nodes can reach the registry)"
     elif state.reason == NODE_LOST:
-        for node in sorted({pod.node for pod in group}):
-            yield f"restore node {node}; if it is permanently lost, `kubectl delete node {node}` releases its Pods"
+        yield from _lost_node_advice(group)
     elif state.reason in (SCALED_DOWN, *NO_WORKLOAD_REASONS):
         yield from _workload_advice(state)
     elif state.reason == NOT_SELECTED:
@@ -332,6 +331,13 @@ def _creation_advice(state: PodState) -> Iterator[str]:
         yield "create the PriorityClass, or correct `scheduling.priorityClassName`"
     elif advice := quota_advice(state.message):
         yield advice
+
+
+def _lost_node_advice(group: Sequence[PodState]) -> Iterator[str]:
+    for node in sorted({pod.node for pod in group}):
+        yield f"restore node {node}; if it is permanently lost, `kubectl delete node {node}` releases its Pods"
+    if not all(pod.has_claim for pod in group):
+        yield "`pulumi up` replaces a Pod without a volume once another member has taken over"
 
 
 def _workload_advice(state: PodState) -> Iterator[str]:

@@ -32,12 +32,13 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False
     return ""
 
 
-def delete_pod(api: Api, namespace: str, pod: str, *, uid: str) -> None:
+def delete_pod(api: Api, namespace: str, pod: str, *, uid: str, force: bool = False) -> None:
     """Delete the Pod if it still has this UID, bypassing PodDisruptionBudgets. Idempotent.
 
-    Use this only if its server is not running, or a plan has established that the deletion is safe.
+    Use this only if its server is not running, or a plan has established that the deletion is safe. `force` is
+    as for `Api.delete`.
     """
     try:
-        api.delete(path_of("v1", "pods", namespace, pod), uid=uid)
+        api.delete(path_of("v1", "pods", namespace, pod), uid=uid, force=force)
     except ApiConflictError:
         return  # The Pod has been replaced.

@@ -258,8 +258,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         code=annotation_of(pod, CODE_ANNOTATION),
         template_revision=revision_of(template_of(workload or {})),
         namespace=str(metadata.get("namespace") or ""),
-        # `deletionTimestamp` is the end of the grace period.
-        stuck_terminating=terminating(pod) and age_s(metadata["deletionTimestamp"]) > _OVERDUE_S,
+        stuck_terminating=_is_stuck_terminating(pod),
         recent_oom_kill="" if reason else problem.killed,
         created_at=str(metadata.get("creationTimestamp") or ""),
         started_at=next((_started_at(c) for c in containers if c.get("name") in CORE_CONTAINERS), ""),
@@ -269,6 +268,11 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         unready_sidecars=tuple(str(container.get("name")) for container in sidecars if not _is_settled(container)),
         has_claim=has_claim(pod),
     )
+
+
+def _is_stuck_terminating(pod: Object) -> bool:
+    # `deletionTimestamp` is the end of the grace period.
+    return terminating(pod) and age_s(pod["metadata"]["deletionTimestamp"]) > _OVERDUE_S
 
 
 def _is_start_held(container: Object) -> bool:
@@ -344,8 +348,11 @@ def _is_on_lost_node(pod: Object) -> bool:
     """Infer from the Pod alone whether its node has stopped reporting.
 
     The node controller then sets the Pod's `Ready` condition to False and leaves the rest unchanged. A kubelet never
-    reports `ContainersReady` without `Ready`, unless the Pod has readiness gates.
+    reports `ContainersReady` without `Ready`, unless the Pod has readiness gates. Such a Pod, or one that was not Ready
+    anyway, is recognized only when its eviction for the node's taint does not finish.
     """
+    if _is_stuck_terminating(pod) and condition_of(pod, "DisruptionTarget").get("reason") == "DeletionByTaintManager":
+        return True
     if (pod.get("spec") or {}).get("readinessGates"):
         return False
     ready, containers = (condition_of(pod, kind) for kind in ("Ready", "ContainersReady"))

@@ -25,7 +25,8 @@ from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.pods.repair import label_temporary_pods
 from valkeyctl.operations.pods.watch import PodStartDeadline, has_failing_sidecar
 from valkeyctl.operations.rollout.extra_copy import RoomWatch
-from valkeyctl.operations.rollout.model import Replace
+from valkeyctl.operations.rollout.model import ObservedInstance, Replace, rollout_pods
+from valkeyctl.operations.rollout.stranded import StrandedPodRemover, stranded_members
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import Session
 
@@ -157,6 +158,7 @@ class PodReplacer:
         self.ref = self.session.ref
         self.discovery = self.session.discovery
         self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance, self.operation)
+        self._stranded = StrandedPodRemover(self.api, self.operation)
         self._dns = DnsExpiry(self.reporter.deadline)
         desired = self.session.desired
         self._room = RoomWatch(desired)
@@ -280,6 +282,14 @@ class PodReplacer:
             self.reporter.phases.add_replaced(removed)
             self._refreshed_at = float("-inf")
         return bool(removed)
+
+    def replace_stranded(self, instance: ObservedInstance) -> None:
+        """Force-delete the Pods on lost Kubernetes nodes that the instance can do without. Raises KubeError."""
+        pods = stranded_members(instance, rollout_pods(self.pods))
+        if steps := self._stranded.remove(pods):
+            self.reporter.record_steps(steps)
+            self.reporter.deadline.record_replaced([pod.member for pod in pods])
+            self.refresh()
 
     def _remove(self, pod: PodState, step: Replace, *, is_first: bool) -> bool:
         """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one.

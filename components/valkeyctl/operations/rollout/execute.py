@@ -49,6 +49,7 @@ from valkeyctl.operations.rollout.model import (
     serving_primary,
 )
 from valkeyctl.operations.rollout.plan import await_extra_copies, plan_meanwhile, plan_rollout
+from valkeyctl.operations.rollout.stranded import may_be_stranded
 from valkeyctl.operations.session import ClusterSession
 
 SpecT = TypeVar("SpecT")
@@ -72,6 +73,8 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
     def plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
         """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
         self._replacer.poll(members_missing=bool(view.missing))
+        if any(map(may_be_stranded, self._replacer.pods)):
+            self._replacer.replace_stranded(self._observed(spec, view))
         planned = self._plan(spec, view)
         if isinstance(planned, Done) or not self._replacer.outdated:
             return planned
@@ -195,6 +198,12 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
 
     def _pending_failover(self) -> str:
         return self._loop.mode.pending_discovery(self._extra[0]) if self._extra else ""
+
+    def _execute(self, step: RolloutStep, view: ReplicationView) -> None:
+        # A Pod takes its EndpointSlices with it, and the rollout would end at the switchover anyway.
+        if isinstance(step, Replace) and not step.not_running:
+            self._loop.require_routing(f"replace the Pod of {step.members[0]}")
+        super()._execute(step, view)
 
     def _current_spec(self) -> ReplicationSpec:
         return self._loop.mode.with_primary(self._loop.group.spec)

@@ -35,6 +35,7 @@ from valkeyctl.operations.rollout.model import (
     copy_flaw,
     is_replaceable,
 )
+from valkeyctl.operations.rollout.stranded import describe_stranded, stranded_members
 
 
 class _OutdatedShard(NamedTuple):
@@ -328,7 +329,9 @@ def preview_rollout(
 
     `adds_replica` is whether a shard's only member gets a temporary replica.
     """
-    lines = describe_image_drift(pods)
+    stranded = stranded_members(instance, pods)
+    pods = {member: pod for member, pod in pods.items() if pod not in stranded}
+    lines = describe_stranded(stranded) + describe_image_drift(pods)
     if stopped := sorted(member for member, pod in pods.items() if pod.needs_replacement and not pod.server_running):
         lines.append(f"replace Pods that are not running: {', '.join(map(str, stopped))}")
     outdated = {member for member, pod in pods.items() if pod.needs_replacement and pod.server_running}

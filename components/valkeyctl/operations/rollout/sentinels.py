@@ -48,6 +48,12 @@ from valkeyctl.operations.rollout.sentinel_plan import (
     query_monitored,
     unhealthy_names,
 )
+from valkeyctl.operations.rollout.stranded import (
+    StrandedPodRemover,
+    describe_stranded,
+    may_be_stranded,
+    stranded_sentinels,
+)
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import API_RETRY_S, kube_client, reading_once
 
@@ -176,6 +182,10 @@ def preview_sentinel_rollout(props: Props) -> list[str]:
             if pod.missing_labels
         ]
         lines += sentinels.volumes.preview(pods)
+        if any(map(may_be_stranded, pods)):
+            with sentinels.connect() as connections:
+                reports, _ = connections.query()
+            lines += describe_stranded(stranded_sentinels(pods, reports))
         planned = rollout_pods(pods, revision=str(props.get("workload_revision") or ""))
         if outdated := [member for member, pod in planned.items() if pod.needs_replacement]:
             order = _describe_order(outdated, ascending=any(awaits_lower_pod(pod, planned) for pod in pods))
@@ -230,12 +240,15 @@ class _SentinelRollout:
     def run(self) -> None:
         canary = Canary(self.sentinels.discovery, self.deadline)
         dns = DnsExpiry(self.deadline)
+        stranded = StrandedPodRemover(self.sentinels.discovery.api, self.engine)
         # `_report_wait` enforces the deadline, because its error names the reason.
         for _ in Poll("the Sentinel rollout", float("inf"), _POLL_S):
             self.engine.check_interrupted()
             pods = self.sentinels.pods()
             self.sentinels.volumes.repair(pods)
             reports, stale_password = self.connections.query()
+            for removal in stranded.remove(stranded_sentinels(pods, reports)):
+                self.engine.info(removal.message)
             for pod in pods:
                 if pod.member in reports and not pod.terminating:
                     self.deadline.record(pod.member, Milestone.RESPONDING)
