@@ -28,7 +28,7 @@ DEPLOYER_PERMISSIONS: Mapping[str, Sequence[str]] = {
     "serviceaccounts": _MANAGE,
     "persistentvolumeclaims": _MANAGE,
     "events": ("get", "list", "create", "patch"),
-    "pods": ("get", "list", "patch", "delete"),
+    "pods": ("get", "list", "patch", "delete", "watch"),
     "pods/eviction": ("create",),
     "pods/portforward": ("create", "get"),
     "statefulsets.apps": _MANAGE,
