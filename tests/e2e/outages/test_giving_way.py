@@ -93,7 +93,7 @@ def test_force_deleted_primary_is_replaced_before_the_sentinels_miss_it(shard: S
         shard.force_delete_primary()
     shard.instance.healed()
     print("write gaps in ms:", [round(record.waited_ms) for record in records])  # noqa: T201
-    assert min(record.waited_ms for record in records) < DOWN_AFTER_MS
+    assert max(record.waited_ms for record in records) < DOWN_AFTER_MS
     assert shard.instance.missing(records) == []
 
 
