@@ -24,6 +24,7 @@ from valkeyctl.kube.labels import (
     verify_name,
     workload_name,
 )
+from valkeyctl.kube.pods.size import size_of, sized_revision, without_size
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL, ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers.assignment_args import ServerArgs
@@ -40,6 +41,7 @@ from .config.render import (
     configuration_warnings,
     headroom_warning,
     memory_limit,
+    min_grace_period_s,
     persists_data,
     settings_input,
     start_hash,
@@ -104,8 +106,14 @@ class Servers(Generic[ArgsT_co]):
         self.files = inputs.cached(lambda: {**config_data(args), USERS: json.dumps(encode(self.users), indent=1)})
         #: The Pod template of the first shard. Those of the others differ only in the shard label.
         self._template = inputs.cached(lambda: pod_template(self._pod(0)))
-        #: The hash of the Pod template. A new value makes `pulumi up` run a rolling update of outdated Pods.
-        self.revision = inputs.cached(lambda: revision_of(self._template()))
+        #: The hash of the Pod template. A new value makes `pulumi up` resize or replace the outdated Pods.
+        self.revision = inputs.cached(self._revision)
+
+    def _revision(self) -> str:
+        template = dict(self._template())
+        # A running Pod's grace period is immutable. Only the part that follows the memory limit may stay behind.
+        grace_period = self.args.termination_grace_period_s or ("default", min_grace_period_s(self.args))
+        return sized_revision(revision_of([without_size(template), grace_period]), revision_of(template))
 
     def members(self, shard: int) -> list[Member]:
         """Return the members of a shard."""
@@ -251,6 +259,7 @@ class Servers(Generic[ArgsT_co]):
             heal=derive(lambda: args.agent.heal),
             settings=derive(lambda: settings_input(args)),
             memory_limit=derive(lambda: memory_limit(args)),
+            size=derive(lambda: size_of({"resources": args.resources.model_dump(exclude_none=True)})),
             modules=derive(lambda: [module.path for module in args.modules or ()] or None),
             warnings=derive(lambda: configuration_warnings(args) or None),
             users=derive(lambda: encode(self.users)),

@@ -2,7 +2,7 @@
 
 A rollout of two shards with one replica each stops at an image that does not exist. Another shard's replica is then
 deleted and comes back with the same image. The benchmark times the `pulumi up` of a corrected spec. That spec also
-raises the memory limit, so the update must repair the two stuck Pods and then replace the two healthy ones.
+changes `restart`, so the update must repair the two stuck Pods and then replace the two healthy ones.
 """
 
 import sys
@@ -21,7 +21,6 @@ from tests.e2e.harness.sandbox import INSTANCE, tiny
 TARGET_S = 60.0
 SHARDS, KEYS = 2, 500
 MISSING_IMAGE = "valkey/valkey:9.1.987"
-MORE_MEMORY = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "72Mi"}}
 ROLLOUT_TIMEOUT_S = 400
 
 
@@ -63,7 +62,7 @@ def measure(kube: Kube) -> Sample:
         client = sandbox.client(stack)
         written = client.write(INSTANCE, KEYS)
         break_rollout(kube, stack, config)
-        stack.configure({INSTANCE: {**config, "resources": MORE_MEMORY}})
+        stack.configure({INSTANCE: {**config, "restart": "again"}})
         seconds = stack.up(timeout_s=ROLLOUT_TIMEOUT_S).seconds
         probe.assert_ready(kube, stack.namespace, INSTANCE, shards=SHARDS)
         sample = Sample(round(seconds, 2), len(client.lost(INSTANCE, written)))

@@ -239,14 +239,20 @@ class SyncEnv:
             pod.start_sync(self.fake)
 
     def write_config_map(
-        self, config: Mapping[str, str], *, raw: Mapping[str, str] | None = None, image: str | None = None
+        self,
+        config: Mapping[str, str],
+        *,
+        raw: Mapping[str, str] | None = None,
+        image: str | None = None,
+        limit: str = "256Mi",
     ) -> None:
         """Write the ConfigMap as the Pulumi program would, for the servers' version or for another `image`.
 
         The settings in `raw` are appended without validation.
         """
         server = {"image": image} if image else {"version": self.line}
-        self.data = config_data(ClusterArgs.model_validate({**server, "config": dict(config)}))
+        spec = {**server, "config": dict(config), "resources": {"limits": {"memory": limit}}}
+        self.data = config_data(ClusterArgs.model_validate(spec))
         self.data[USERS] = json.dumps(encode(self.users))
         for name, value in (raw or {}).items():
             self.data["live.conf"] += f'{name} "{value}"\n'

@@ -19,6 +19,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkey_components.config.versions import image_of
 from valkeyctl.agent.config.live import MIN_REPLICAS
 from valkeyctl.dataplane.auth.acl import REPLICATION
+from valkeyctl.kube.labels import MEMORY_LIMIT_FILE
 from valkeyctl.kube.records.desired_state import KEY
 
 POLICY = "maxmemory-policy"
@@ -116,6 +117,31 @@ def test_maxmemory_follows_the_actual_limit_of_the_container(env: SyncEnv) -> No
     limit_file.write_text(f"{256 << 20}\n")
     eventually(lambda: env.pod.config_get("maxmemory") == str(150 << 20), lambda: env.logs)
     assert env.events() == [], "a resize is not a manual change"
+
+
+def test_maxmemory_rises_after_a_resize_is_announced_and_falls_before_one(env: SyncEnv) -> None:
+    def resize(limit_mib: int) -> None:
+        (env.pod.folder / "run" / "memory-limit").write_text(f"{limit_mib << 20}\n")
+
+    def await_maxmemory(mebibytes: int) -> None:
+        eventually(lambda: env.pod.config_in_file("maxmemory") == str(mebibytes << 20), lambda: env.logs)
+        assert env.pod.config_get("maxmemory") == str(mebibytes << 20)
+
+    env.pod.spec_memory_limit = 256 << 20
+    env.start({"maxmemory": "150mb"})
+    resize(512)
+    env.write_config_map({"maxmemory": "300mb"}, limit="512Mi")
+    eventually(lambda: "postponed maxmemory" in env.logs, lambda: env.logs)
+    await_maxmemory(150)
+    (env.pod.folder / MEMORY_LIMIT_FILE).write_text(str(512 << 20))
+    await_maxmemory(300)
+
+    # This is above the default for its limit, to which a resize by someone else would lower it.
+    env.write_config_map({"maxmemory": "95mb"}, limit="128Mi")
+    await_maxmemory(95)
+    resize(128)
+    env.pod.restart()
+    await_maxmemory(95)
 
 
 def test_min_replicas_to_write_is_postponed_until_replicas_exist(fake: FakeApi, tmp_path: Path, version: str) -> None:

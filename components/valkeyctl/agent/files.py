@@ -79,6 +79,7 @@ USERS = "users.json"
 
 _BASE, _LIVE = "base.conf", LIVE
 _ISOLATED = "isolated"
+_ASSUMED_LIMIT = "assumed-memory-limit"
 _ACTUAL_LIMIT, _MAXMEMORY_CAP = "memory-limit", "maxmemory-cap"
 SERVER_USERS = (DEFAULT, *INSTANCE_USERS)
 """The users whose passwords `AppliedConfig` stores. `DEFAULT` is first, so it is up to date once the others are."""
@@ -164,29 +165,33 @@ class AppliedConfig:
 
     def fit(self, settings: Mapping[str, str], *, capped: bool = True) -> dict[str, str]:
         """Return the settings for the container's actual memory limit, and if `capped`, within `maxmemory_cap`."""
-        fitted = fit_to_limit(settings, spec_limit=self.spec_memory_limit, actual_limit=self.actual_memory_limit)
+        fitted = fit_to_limit(settings, spec_limit=self.assumed_memory_limit, actual_limit=self.actual_memory_limit)
         cap = self.maxmemory_cap if capped else None
         return {**fitted, MAXMEMORY: str(cap)} if cap and cap < int(fitted.get(MAXMEMORY, "0")) else fitted
 
     @property
+    def assumed_memory_limit(self) -> int | None:
+        """Return the limit in bytes for which the stored directives are sized, or None. A resize changes it."""
+        return _read_size(self.kept / _ASSUMED_LIMIT) or self.spec_memory_limit
+
+    def write_assumed_memory_limit(self, limit: int) -> None:
+        """Durably store `assumed_memory_limit`."""
+        if limit != self.assumed_memory_limit:
+            replace_file(self.kept / _ASSUMED_LIMIT, str(limit).encode(), durable=True)
+
+    @property
     def actual_memory_limit(self) -> int | None:
         """Return the limit of the server container's cgroup in bytes, which `memory.sh` records, or None."""
-        return self._read_size(_ACTUAL_LIMIT)
+        return _read_size(self.run / _ACTUAL_LIMIT)
 
     @property
     def maxmemory_cap(self) -> int | None:
         """Return the bytes to which the memory guard has lowered `maxmemory`, or None."""
-        return self._read_size(_MAXMEMORY_CAP)
+        return _read_size(self.run / _MAXMEMORY_CAP)
 
     def write_maxmemory_cap(self, cap: int | None) -> None:
         """Store or clear `maxmemory_cap`."""
         replace_file(self.run / _MAXMEMORY_CAP, str(cap or 0).encode())
-
-    def _read_size(self, name: str) -> int | None:
-        try:
-            return int(read_shared(self.run / name)) or None
-        except (OSError, ValueError):
-            return None
 
     def password_file(self, user: str) -> Path:
         """Return the file with the user's current password. `cli.sh` and `probe.sh` use the same name."""
@@ -230,6 +235,13 @@ class AppliedConfig:
             replace_file(self.run / _ISOLATED, b"")
         else:
             (self.run / _ISOLATED).unlink(missing_ok=True)
+
+
+def _read_size(path: Path) -> int | None:
+    try:
+        return int(read_shared(path)) or None
+    except (OSError, ValueError):
+        return None
 
 
 def read_shared(path: Path) -> bytes:

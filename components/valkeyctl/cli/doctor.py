@@ -42,6 +42,7 @@ DEPLOYER_PERMISSIONS: Mapping[str, Sequence[str]] = {
 }
 #: The further verbs that a feature needs, by feature and resource.
 _OPTIONAL_PERMISSIONS: Mapping[str, Mapping[str, Sequence[str]]] = {
+    "a resize without a rollout": {"pods/resize": ("patch",), "controllerrevisions.apps": ("get",)},
     "the dry run of the Pods": {"pods": ("create",)},
     "the replacement of an agent's rejected token": {"serviceaccounts/token": ("create",)},
     "`workloadType: Deployment`": {"deployments.apps": _MANAGE, "replicasets.apps": ("list",)},

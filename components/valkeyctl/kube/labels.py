@@ -50,6 +50,12 @@ NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
 #: On a Pod and its workload's template: the revision of the desired template. Unlike `controller-revision-hash`, it
 #: is known before the template is applied.
 REVISION_ANNOTATION = "valkeyctl/revision"
+#: On a Pod of a StatefulSet: the name of the ControllerRevision with its template.
+CONTROLLER_REVISION_LABEL = "controller-revision-hash"
+#: On a resized Pod: the value that replaces `MEMORY_LIMIT_VARIABLE`. The agent has it in `MEMORY_LIMIT_FILE`, next to
+#: the mounted desired state.
+MEMORY_LIMIT_ANNOTATION = "valkeyctl/memory-limit"
+MEMORY_LIMIT_FILE = "resized-memory-limit"
 #: On a server or Sentinel Pod: a digest of its agent and scripts.
 CODE_ANNOTATION = "valkeyctl/code"
 
@@ -58,7 +64,7 @@ EVICTABLE_VOLUMES_ANNOTATION = "cluster-autoscaler.kubernetes.io/safe-to-evict-l
 #: On a Pod: "true" keeps Karpenter from consolidating or replacing its node.
 NO_DISRUPTION_ANNOTATION = "karpenter.sh/do-not-disrupt"
 #: On a Pod template without volumes and replicas. It selects the two annotations above, which `pulumi up` changes on
-#: running Pods. This one stays as a Pod was created, and none of the three counts for the revision (ADR 17).
+#: running Pods. This one changes only in a resize, and none of the three counts for the revision (ADR 17).
 ONLY_COPY_ANNOTATION = "valkeyctl/only-copy"
 
 #: On an EndpointSlice: its Service, and the controller that manages it.

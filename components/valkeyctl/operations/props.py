@@ -11,6 +11,7 @@ from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, ExternalAddress, Migration
 from valkeyctl.kube.api.objects import AddedMetadata
 from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
+from valkeyctl.kube.pods.size import Size
 from valkeyctl.kube.records.desired_state import (
     COMPUTED,
     ClusterSection,
@@ -211,7 +212,8 @@ class AssignmentInputs(DesiredState):
         allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
             primary although a missing member may have newer data.
         settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
-        memory_limit: The memory limit of a server in bytes, or None. Only previews use it.
+        memory_limit: The memory limit of a server in bytes, or None.
+        size: The CPU and memory of a server, under `requests` and `limits`.
         modules: The paths of the modules that every server must have loaded.
         users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
         rotate: The value of `auth.rotate`. A new one causes an update, which writes the connection Secrets.
@@ -247,6 +249,7 @@ class AssignmentInputs(DesiredState):
     allow_data_loss: bool = False
     settings: Mapping[str, Mapping[str, str]] | None = None
     memory_limit: int | None = None
+    size: Size = field(default_factory=dict[str, Mapping[str, str]])
     modules: Sequence[str] = ()
     users: tuple[UserSpec, ...] = ()
     rotate: str = ""

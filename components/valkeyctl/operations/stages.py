@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import NamedTuple
 
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import join_names, pod_name
@@ -45,6 +45,8 @@ from valkeyctl.operations.pods.repair import (
 from valkeyctl.operations.pods.zones import record_zones
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.release import read_release, release_after_update
+from valkeyctl.operations.resize.execute import Resizer
+from valkeyctl.operations.resize.plan import needs_only_resize, plan_resize
 from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.extra_copy import (
     ExtraPods,
@@ -69,13 +71,17 @@ _POLL_INTERVAL_S = 0.3
 
 
 def pass_through_interim_spec(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> None:
-    """Roll out under the interim spec, if there is one, and switch back from any temporary replicas.
+    """Resize Pods in place, roll out under the interim spec, if there is one, and leave any temporary replicas.
 
     A temporary replica is removed by the first later spec that lacks it.
     """
     desired = topology.desired
     current = with_remaining_replicas(desired, context.api, context.previous)
-    pods = VolumeReplacer(discovery, desired.volumes).read_pods(desired.members)
+    volumes = VolumeReplacer(discovery, desired.volumes)
+    pods = volumes.read_pods(desired.members)
+    if any(needs_only_resize(pod, desired.workload_revision) for pod in pods):
+        _resize_in_place(replace(topology, desired=current), context)
+        pods = volumes.read_pods(desired.members)
     interim = interim_spec(desired, pods, formed=context.formed, is_resumed=bool(current.temporary_members))
     if current.has_extra_copy:
         uses_extra_copy = desired.extra_copy is not ExtraCopyMode.DISABLED and is_unfinished(pods)
@@ -114,6 +120,21 @@ def _stage(topology: Topology, context: UpdateContext) -> Generator[AnyUpdater]:
         context.previous = read_status(context.api, desired.namespace, desired.instance)
         raise
     context.previous = read_status(context.api, desired.namespace, desired.instance)
+
+
+def _resize_in_place(topology: Topology, context: UpdateContext) -> None:
+    """Resize the Pods that need nothing else. The rollout replaces those that remain outdated (ADR 33)."""
+    desired = topology.desired
+    with _stage(topology, context) as updater:
+        session = updater.session
+        # After `pulumi up --target`, a workload may lack the desired template.
+        pods = [pod for pod in updater.observe_pods() if pod.template_revision == desired.workload_revision]
+        plan = plan_resize(session.discovery, pods, desired.workload_revision, desired.size)
+        if plan.resizes:
+            prepare_lower_limit(session, context)
+        with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
+            Resizer(desired, session.discovery, pool, updater).run(plan)
+    context.reporter.deadline.restart()
 
 
 def _start_extra_pods(topology: Topology, context: UpdateContext, pods: Sequence[PodState]) -> None:

@@ -18,6 +18,7 @@ from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.output.progress import Health, ProgressReporter, PulumiOperation
 from valkeyctl.operations.pods.egress import EgressWatch
@@ -74,6 +75,7 @@ class Observation:
         todo: Descriptions of the first steps that an update would take.
         published: Whether the agents have the current desired state.
         problem: Why the instance could not be observed, or "".
+        resize: The preview lines about the Pods that differ from the spec only in size.
         rollout: Descriptions of the Pod replacements and switchovers that an update would perform, in order.
         data_loss: The data loss that blocks an update unless `allowDataLoss` is set.
         promotion: The preview lines that even a changed spec does not hide, for steps that promote or may lose data.
@@ -85,6 +87,7 @@ class Observation:
     todo: tuple[PlanLine, ...] = ()
     published: bool = False
     problem: str = ""
+    resize: tuple[str, ...] = ()
     rollout: tuple[str, ...] = ()
     data_loss: Blocked | None = None
     promotion: str = ""
@@ -205,6 +208,11 @@ class Updater(Operation, ABC, Generic[SpecT]):
         self._reporter = context.reporter
         self._desired = session.desired
         self._pods = PodReplacer(session, self, context.reporter, self.watch.start_deadline)
+
+    def observe_pods(self) -> Sequence[PodState]:
+        """Return the state of the members' Pods, once their controller has observed the latest templates."""
+        self._pods.wait_for_controller()
+        return self._pods.pods
 
     @abstractmethod
     def prepare(self) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 from pulumi import Input
 
+from valkeyctl.kube.pods.size import Size
 from valkeyctl.kube.records.desired_state import SecretReference
 
 #: A record in the form that `encode` returns, because Pulumi stores only JSON values.
@@ -36,6 +37,7 @@ class ServerArgs:
     version: Input[str | None]
     workload_revision: Input[str]
     memory_limit: Input[int | None]
+    size: Input[Size]
     volumes: Input[Encoded]  # Storage
     persistent: Input[bool]
 

@@ -165,7 +165,7 @@ def test_real_drift_is_reverted_and_replaces_no_pod(stack: Stack, kube: Kube) ->
     assert pod_uids(kube, stack) == before
 
 
-def test_changed_resources_are_rolled_out(stack: Stack, kube: Kube) -> None:
+def test_changed_resources_reach_the_pods_as_admitted(stack: Stack, kube: Kube) -> None:
     stack.merge("cache", resources={"requests": {"cpu": "10m", "memory": "96Mi"}, "limits": {"memory": "128Mi"}})
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     for pod in ("cache-s0-0", "cache-s0-1"):

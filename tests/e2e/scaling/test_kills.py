@@ -57,7 +57,7 @@ def test_first_up(stack: Stack, kube: Kube) -> None:
 
 
 def test_scale_out_with_a_rollout_and_a_new_setting(deployment: Deployment[Cluster], stack: Stack) -> None:
-    deployment.change(shards=4, resources=MORE_MEMORY, config={"hz": 20})
+    deployment.change(shards=4, resources=MORE_MEMORY, restart="again", config={"hz": 20})
     with lossless(deployment):
         assert kill_at(stack, r"end update ConfigMap")
         assert kill_at(stack, r"start create StatefulSet", victim=PROVIDER)

@@ -114,7 +114,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 6058f4d22fbbcab9
+        valkeyctl/revision: 49e68cba48c6926f+3e85819f23c83e6d
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -504,6 +504,12 @@ spec:
                 path: zones
               name: cache-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288
@@ -565,7 +571,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 6058f4d22fbbcab9
+        valkeyctl/revision: 49e68cba48c6926f+3e85819f23c83e6d
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -955,6 +961,12 @@ spec:
                 path: zones
               name: cache-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288

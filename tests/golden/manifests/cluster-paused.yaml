@@ -406,7 +406,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 8f683eca6f62ff5f
+        valkeyctl/revision: a46be0bd8069c706+cb0b1caa5ccb808c
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -797,6 +797,12 @@ spec:
                 path: zones
               name: archive-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288

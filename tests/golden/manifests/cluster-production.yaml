@@ -1214,7 +1214,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: 541ae4121b391a29
+        valkeyctl/revision: 1f08e722fd96b148+135136e413b6c107
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1663,6 +1663,12 @@ spec:
                 path: zones
               name: catalog-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288

@@ -951,7 +951,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 1fe77f0f0b5b9094
+        valkeyctl/revision: 8b609c0f76eb62cb+055f8ee9a27b436b
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1365,6 +1365,12 @@ spec:
                 path: zones
               name: carts-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288
@@ -1428,7 +1434,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: df832357b6b93853
+        valkeyctl/revision: 854a0a42014b9193+22fbb07a869034bb
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1842,6 +1848,12 @@ spec:
                 path: zones
               name: orders-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288

@@ -775,7 +775,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 9af73da4b4a97839
+        valkeyctl/revision: 6d74f7bfda5efebf+a53633b71bfe1823
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1189,6 +1189,12 @@ spec:
                 path: zones
               name: carts-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288

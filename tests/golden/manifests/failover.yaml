@@ -1592,7 +1592,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: c39a4499a21c3adc
+        valkeyctl/revision: b39262418c301a94+c7678ee6c76fdba7
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -2031,6 +2031,12 @@ spec:
                 path: zones
               name: queue-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288

@@ -770,7 +770,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 9c3158bac5b28ee8
+        valkeyctl/revision: c39335c5d9607097+ca402c6cb7f71a2d
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -1177,6 +1177,12 @@ spec:
                 path: zones
               name: carts-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288

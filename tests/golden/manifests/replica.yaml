@@ -994,7 +994,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 17efe3c56a28bbbf
+        valkeyctl/revision: 6984aaa92c879dd3+fbb1857460efb0e4
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1401,6 +1401,12 @@ spec:
                 path: zones
               name: cache-status
               optional: true
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/memory-limit']
+                path: resized-memory-limit
       - name: agent-api
         projected:
           defaultMode: 288

@@ -9,9 +9,10 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
 
-from tests.unit.components.recording import Engine, Program, Registered, record
+from tests.unit.components.recording import Engine, Program, Registered, declare, record
 from valkey_components import Connection, create_instance
 from valkey_components.args.defaults import INSTANCE_MODELS, to_args
+from valkeyctl.kube.pods.size import differs_only_in_size
 
 # Fields, besides name and namespace, that make pulumi-kubernetes replace an object (see its provider/diff.go).
 # ConfigMap data is one of them unless `enableConfigMapMutable` is set.
@@ -287,3 +288,22 @@ def test_pvc_is_adopted_with_its_larger_size_and_never_resized_by_pulumi(monkeyp
     for claim in claims:
         assert "spec.resources.requests.storage" in claim.ignore_changes
         assert not claim.property_dependencies, "a replacement of Preflight would delete the PVC"
+
+
+@pytest.mark.parametrize(
+    ("architecture", "more"),
+    [
+        ("cluster", {}),
+        ("replica", {}),
+        ("failover", {}),
+        ("replica", {"restart": "again"}),
+        ("replica", {"terminationGracePeriodSeconds": 500}),
+        ("replica", {"agent": {"resources": {"limits": {"memory": "512Mi"}}}}),
+    ],
+)
+def test_only_the_resources_of_the_server_are_a_resize(architecture: str, more: dict[str, Any]) -> None:
+    """Without a volume, this limit also changes the default grace period."""
+    larger = {"requests": {"cpu": "2", "memory": "8Gi"}, "limits": {"memory": "8Gi"}}
+    stacks = (declare(architecture), declare(architecture, resources=larger, **more))
+    before, after = (stack["Preflight sessions"].inputs["workload_revision"] for stack in stacks)
+    assert differs_only_in_size(before, after) == (not more)

@@ -14,6 +14,8 @@ from valkeyctl.kube.labels import (
     CODE_ANNOTATION,
     DATA_VOLUME,
     EVICTABLE_VOLUMES_ANNOTATION,
+    MEMORY_LIMIT_ANNOTATION,
+    MEMORY_LIMIT_FILE,
     MEMORY_LIMIT_VARIABLE,
     NO_DISRUPTION_ANNOTATION,
     NO_MESH_ANNOTATIONS,
@@ -58,6 +60,7 @@ from .scheduling import scheduling_fields
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import (
         ContainerArgsDict,
+        DownwardAPIVolumeFileArgsDict,
         EnvVarArgsDict,
         KeyToPathArgsDict,
         LifecycleArgsDict,
@@ -157,15 +160,20 @@ _API_VOLUME = "agent-api"
 
 
 def _agent_volumes(instance: str) -> list[VolumeArgsDict]:
-    """Return the volumes of the agent: the desired state with the nodes' zones, and the ServiceAccount token.
+    """Return the volumes of the agent: the desired state with the zones and a resized limit, and the API token.
 
     The token is projected explicitly, because automounting would expose it to every container. The ConfigMaps are
     optional, because they may be written after the first Pods are created.
     """
     zones: KeyToPathArgsDict = {"key": ZONES_KEY, "path": ZONES_KEY}
+    resized_limit: DownwardAPIVolumeFileArgsDict = {
+        "path": MEMORY_LIMIT_FILE,
+        "field_ref": {"api_version": "v1", "field_path": f"metadata.annotations['{MEMORY_LIMIT_ANNOTATION}']"},
+    }
     sources: list[VolumeProjectionArgsDict] = [
         {"config_map": {"name": desired_state_name(instance), "optional": True}},
         {"config_map": {"name": status_name(instance), "items": [zones], "optional": True}},
+        {"downward_api": {"items": [resized_limit]}},
     ]
     return [{"name": _DESIRED_STATE, "projected": {"sources": sources}}, token_volume(_API_VOLUME)]
 

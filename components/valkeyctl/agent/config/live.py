@@ -80,7 +80,7 @@ def desired_config(
         text: The live directives in the spec.
         applied: The live directives that were last applied.
         defaults: The server's default values.
-        memory_limit: The server's memory limit in this Pod's template in bytes, or None if it has none.
+        memory_limit: The server's memory limit in bytes, from this Pod's template or last resize, or None.
         new_memory_limit: The memory limit of a new Pod. If it is larger, directives that need more memory are
             postponed.
         too_new: The directives to postpone until the Pod has a newer server.
@@ -110,10 +110,10 @@ def desired_config(
         fits = int(maxmemory) < memory_limit if int(maxmemory) else new_memory_limit == memory_limit
         if increases or not fits:
             postponed[MAXMEMORY] = (
-                f"{maxmemory} is too high for this Pod's memory limit, {memory_limit}; it applies to the next Pod"
+                f"{maxmemory} is too high for this Pod's memory limit, {memory_limit}; it waits for a larger one"
             )
         if limit_grows:
-            reason = "it is sized for the new memory limit; it applies when the Pod is replaced"
+            reason = "it is sized for the new memory limit; it applies when the Pod is resized or replaced"
             postponed |= {name: reason for name in DIRECTIVES if name != MAXMEMORY and name in desired}
     min_replicas = desired.get(MIN_REPLICAS, "")
     awaited = 0

@@ -12,6 +12,7 @@ import os
 import threading
 import time
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
@@ -44,6 +45,7 @@ from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.labels import (
     CLUSTER,
     DRIFT_REASON,
+    MEMORY_LIMIT_FILE,
     REFUSED_REASON,
     config_name,
     desired_state_name,
@@ -181,13 +183,14 @@ class ConfigSync:
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = float("-inf")
+        self._memory_limit = self._environment.spec_memory_limit  # In the Pod's template, or from its last resize.
         self._checked_at = float("-inf")
         self._drifted = False
         self._needs_full_sync = False
         self._paused = False
         self._users_due = False
         self._awaited_replicas = 0  # See `DesiredConfig.awaited_replicas`.
-        self._process: tuple[str, int | None] | None = None  # The server's `run_id` and memory limit.
+        self._process: tuple[str, int | None, int | None] | None = None  # The server's `run_id` and memory limits.
         self._zone: tuple[object, dict[str, str]] | None = None  # The `_process`, and the zone that it was given.
         self._refusal = ""  # The server's objection to the directives that were last `_tried`.
 
@@ -251,11 +254,20 @@ class ConfigSync:
         else:
             self._log.warning(SOURCE, f"keeping the current password: Secret {self._secret} has no key {self._key}")
 
+    def _read_memory_limit(self) -> None:
+        """Take the limit that `pulumi up` announces after a resize (ADR 33). Until the first one, the file is empty."""
+        with suppress(OSError, ValueError):
+            limit = int(self._environment.desired_state_file.with_name(MEMORY_LIMIT_FILE).read_text())
+            if limit != self._memory_limit:
+                self._memory_limit = limit
+                self._tried = None
+
     def _sync(self) -> None:
+        self._read_memory_limit()
         now = time.monotonic()
         check_due = now - self._checked_at >= self._check_s
         info = self._local.monitor.state.fields
-        process = (info.get("run_id", ""), self._applied.actual_memory_limit)
+        process = (info.get("run_id", ""), self._applied.actual_memory_limit, self._applied.assumed_memory_limit)
         in_sync = count_in_sync_replicas(info)
         try:
             self._passwords.sync(self._password, self._system_secret)
@@ -293,12 +305,13 @@ class ConfigSync:
     def _apply_directives(self, link: ServerConnection, in_sync: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
         data = self._config_map or {}
+        new_memory_limit = int(data.get(MEMORY) or 0)
         desired = desired_config(
             data[LIVE],
             self._applied.live,
             _parse_string_map(data.get(DEFAULTS, "")),
-            memory_limit=self._environment.spec_memory_limit,
-            new_memory_limit=int(data.get(MEMORY) or 0),
+            memory_limit=self._memory_limit,
+            new_memory_limit=new_memory_limit,
             too_new=unsupported_directives(version_of(link), _parse_string_map(data.get(NEWER, ""))),
             in_sync=in_sync,
             awaits_volume=VOLUME in data and not self._environment.has_volume,
@@ -314,6 +327,9 @@ class ConfigSync:
             return
         self._note_writable(changed)
         self._applied.write_live(desired.text)
+        if self._memory_limit and new_memory_limit:
+            # The directives for a lower limit apply at once, and those for a higher one are postponed.
+            self._applied.write_assumed_memory_limit(min(self._memory_limit, new_memory_limit))
         render.write(self._environment)
         self._tried = data
         self._awaited_replicas = desired.awaited_replicas

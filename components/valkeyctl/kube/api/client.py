@@ -177,6 +177,10 @@ class Api:
         """Apply a JSON merge patch (RFC 7396) to an object."""
         return self._send("PATCH", path, patch, "application/merge-patch+json")
 
+    def merge_by_name(self, path: str, patch: Object) -> Object:
+        """Apply a strategic merge patch, which merges list items such as containers by their names."""
+        return self._send("PATCH", path, patch, "application/strategic-merge-patch+json")
+
     def apply(self, path: str, body: Object, *, manager: str = MANAGER) -> Object:
         """Create or update an object with server-side apply. Idempotent.
 

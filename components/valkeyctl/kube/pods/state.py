@@ -23,6 +23,7 @@ from valkeyctl.kube.labels import (
     WorkloadKind,
 )
 from valkeyctl.kube.pods.discovery import M, MemberDiscovery, PodDiscovery, is_ready, is_server_running, server_variable
+from valkeyctl.kube.pods.size import spec_memory_limit
 from valkeyctl.kube.pods.volumes import claim_name
 from valkeyctl.kube.pods.workloads import (
     ChangedImage,
@@ -138,6 +139,7 @@ class PodState:
             `read_pod_states` sets it, and not for agents, which may not read PVCs.
         workload: The name of the member's workload, or "" if that does not exist. `workload_storage` is its storage.
         volume_change: Set only by `VolumeReplacer`, which knows the spec.
+        unannounced_memory_limit: The template's limit in bytes, if the Pod was resized to it and its agent lacks it.
     """
 
     member: Member
@@ -178,6 +180,7 @@ class PodState:
     workload: str = field(default="", compare=False)
     workload_storage: Storage | None = field(default=None, compare=False)
     volume_change: VolumeChange | None = None
+    unannounced_memory_limit: int | None = None
 
     @property
     def exists(self) -> bool:
@@ -267,12 +270,19 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         held_by=name_of(workload) if workload and outdated and kind is WorkloadKind.DEPLOYMENT else "",
         unready_sidecars=tuple(str(container.get("name")) for container in sidecars if not _is_settled(container)),
         has_claim=has_claim(pod),
+        unannounced_memory_limit=_unannounced_memory_limit(pod, template_of(workload or {})),
     )
 
 
 def _is_stuck_terminating(pod: Object) -> bool:
     # `deletionTimestamp` is the end of the grace period.
     return terminating(pod) and age_s(pod["metadata"]["deletionTimestamp"]) > _OVERDUE_S
+
+
+def _unannounced_memory_limit(pod: Object, template: Object) -> int | None:
+    limit = spec_memory_limit(template)
+    is_unannounced = revision_of(pod) == revision_of(template) and spec_memory_limit(pod) != limit
+    return limit if is_unannounced else None
 
 
 def _is_start_held(container: Object) -> bool:

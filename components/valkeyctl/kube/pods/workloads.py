@@ -17,6 +17,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
 from valkeyctl.kube.labels import (
+    CONTROLLER_REVISION_LABEL,
     INSTANCE_LABEL,
     ONLY_COPY_ANNOTATION,
     ORDINAL_LABEL,
@@ -24,6 +25,7 @@ from valkeyctl.kube.labels import (
     SHARD_LABEL,
     WorkloadKind,
 )
+from valkeyctl.kube.pods.size import is_resizing
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
 
 
@@ -104,13 +106,15 @@ def storage_of(workload: Object) -> Storage:
 
 
 def is_outdated(pod: Object, workload: Object) -> bool:
-    """Return whether the Pod was created from another template than its workload's current one."""
+    """Return whether the Pod has another template than its workload's current one, or an unfinished resize."""
+    if is_resizing(revision_of(pod)):
+        return True
     status = workload.get("status") or {}
     template = template_of(workload)
     if annotation_of(pod, ONLY_COPY_ANNOTATION) != annotation_of(template, ONLY_COPY_ANNOTATION):
         return revision_of(pod) != revision_of(template)  # The controller also counts that annotation.
     if kind_of(workload) is WorkloadKind.STATEFULSET:
-        revision = (pod["metadata"].get("labels") or {}).get("controller-revision-hash")
+        revision = (pod["metadata"].get("labels") or {}).get(CONTROLLER_REVISION_LABEL)
         newest = status.get("updateRevision")
         return bool(revision and newest and revision != newest)
     # The counts also reveal a template that was edited by hand, but they lag while the Deployment replaces its Pod.

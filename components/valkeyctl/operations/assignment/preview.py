@@ -131,7 +131,7 @@ def log_steps(olds: Props, news: Props, observed: Observation, engine: Engine) -
         steps = [*steps, migration] if observed.migration.after_rollout else [migration, *steps]
     if not (observed.published or observed.problem or spec_changed):
         steps.append("publish the desired state to the agents")
-    for step in steps:
+    for step in (*observed.resize, *steps):
         engine.log_planned(step)
 
 

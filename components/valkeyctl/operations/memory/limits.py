@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, fit_to_limit
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.api.quantity import quantity
-from valkeyctl.kube.labels import AGENT_CONTAINER, MEMORY_LIMIT_VARIABLE, SERVER_CONTAINER
 from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.size import memory_limit_of, server_container, server_status, size_of, spec_memory_limit
 from valkeyctl.kube.pods.workloads import revision_of
 
 
@@ -19,7 +18,7 @@ class PodLimits:
     """The memory limit of one Pod's server container, in bytes, or None for no limit.
 
     Attributes:
-        spec: The limit in the template from which the Pod was created.
+        spec: The limit in the template from which the Pod was created, or to which it was resized.
         actual: The limit that the container has.
         revision: The revision of that template.
     """
@@ -40,24 +39,9 @@ def read_limits(discovery: MemberDiscovery) -> dict[Member, PodLimits]:
 
 def limits_of(pod: Object) -> PodLimits:
     """Return the limits of a Pod or a Pod template. During a resize, only the status has the limit that is in force."""
-    spec: Object = pod.get("spec") or {}
-    status = _named((pod.get("status") or {}).get("containerStatuses"), SERVER_CONTAINER)
-    actual = _limit_of(status) or _limit_of(_named(spec.get("containers"), SERVER_CONTAINER))
-    variable = _named(_named(spec.get("initContainers"), AGENT_CONTAINER).get("env"), MEMORY_LIMIT_VARIABLE)
-    # An agent without the variable does not adapt the directives. The API server omits an empty value.
-    declared = (int(variable.get("value") or 0) or None) if variable else actual
-    return PodLimits(declared, actual, revision_of(pod))
-
-
-def _named(items: Iterable[Object] | None, name: str) -> Object:
-    return next((item for item in items or () if item.get("name") == name), {})
-
-
-def _limit_of(container: Object) -> int | None:
-    resources: Object = container.get("resources") or {}
-    limits: Object = resources.get("limits") or {}
-    limit = quantity(str(limits.get("memory") or 0))
-    return int(limit) or None
+    actual = memory_limit_of(size_of(server_status(pod))) or memory_limit_of(size_of(server_container(pod)))
+    # An agent that does not know the limit does not adapt the directives.
+    return PodLimits(spec_memory_limit(pod, default=actual), actual, revision_of(pod))
 
 
 def settings_by_shard(

@@ -20,6 +20,7 @@ class ServerMemory:
         aof_busy: Whether an AOF rewrite is running or scheduled.
         aof_failed: Whether the last AOF rewrite failed.
         saved_keys: The number of keys that the running fork has written.
+        is_saving: Whether a fork writes an RDB, to a file or to a replica.
     """
 
     memory: Memory
@@ -28,6 +29,7 @@ class ServerMemory:
     aof_busy: bool = False
     aof_failed: bool = False
     saved_keys: int = 0
+    is_saving: bool = False
 
 
 def read_servers(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]) -> dict[Member, ServerMemory]:
@@ -49,4 +51,5 @@ def _query(client: Client) -> ServerMemory | None:
         aof_busy="1" in (info["aof_rewrite_in_progress"], info.get("aof_rewrite_scheduled")),
         aof_failed=info["aof_last_bgrewrite_status"] != "ok",
         saved_keys=int(info.get("current_save_keys_processed", "0")),
+        is_saving=info.get("rdb_bgsave_in_progress") == "1",
     )

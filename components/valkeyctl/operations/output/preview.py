@@ -9,6 +9,7 @@ from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, mov
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MAXMEMORY_CLIENTS, MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
+from valkeyctl.kube.pods.size import differs_only_in_size
 from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.operations.props import Props, is_unknown
 
@@ -57,7 +58,8 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     live_changes = [_describe_directive(name, old, new) for name in sorted(live - hidden)]
     if live_changes:
         # A directive of a newer version, or more memory than the running Pod allows, waits for the new Pod (ADR 0019).
-        has_rollout = olds.get("workload_revision") != news.get("workload_revision")
+        old_revision, new_revision = (props.get("workload_revision") or "" for props in (olds, news))
+        has_rollout = old_revision != new_revision and not differs_only_in_size(old_revision, new_revision)
         later = ", or with the new Pods" if has_rollout else ""
         yield f"apply live{later}: {join_names(live_changes)}"
     if restart_names := [name for name in changed if name not in live]:

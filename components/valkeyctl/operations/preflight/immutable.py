@@ -16,11 +16,13 @@ from valkeyctl.kube.api.kubeconfig import resolve
 from valkeyctl.kube.api.objects import Object, owner_of, terminating
 from valkeyctl.kube.labels import CLUSTER, COMPONENT_LABEL, FAILOVER, REPLICA, WorkloadKind, selector
 from valkeyctl.kube.ownership import ObjectRef, find_objects
+from valkeyctl.kube.pods.size import differs_only_in_size
 from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of
 from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_architecture
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.props import Props, is_unknown
+from valkeyctl.operations.resize.plan import replaces_running_pods
 from valkeyctl.operations.session import api_server_of
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 
@@ -158,6 +160,9 @@ def _refuse_lost_copies(old: PreflightInputs, new: PreflightInputs) -> None:
     has_replica = new.replicas or new.may_add_replica
     replaces_pods = bool(before) and before != after
     if not replaces_pods or persisted or has_replica or new.allow_data_loss:
+        return
+    # If the resize fails later, the rollout refuses to replace such a Pod.
+    if differs_only_in_size(before, after) and not replaces_running_pods(new, new.discovery()):
         return
     raise ChangeRefusedError(
         "this change replaces all Pods and would lose all data",

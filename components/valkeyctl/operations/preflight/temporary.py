@@ -8,10 +8,10 @@ from dataclasses import replace
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
-from valkeyctl.kube.pods.workloads import revision_of
 from valkeyctl.operations.change import Change
 from valkeyctl.operations.preflight.tls import check_certificates
 from valkeyctl.operations.preflight.volumes import plan_volumes
+from valkeyctl.operations.resize.plan import replaces_running_pods
 from valkeyctl.operations.rollout.interim import IN_PLACE_REMEDY, has_temporary_replica
 
 
@@ -27,11 +27,9 @@ def temporary_replicas(change: Change) -> list[Member]:
     status = new.read_status()
     if status is None or not status.formed or has_temporary_replica(status):
         return []
-    discovery = new.discovery
-    running = {endpoint.pod for member, endpoint in discovery().items() if member.ordinal == 0}
-    revisions = {revision_of(pod) for pod in discovery.pods() if pod["metadata"]["name"] in running}
+    running = [member for member in new.discovery() if member.ordinal == 0]
     replaces_volumes = running and any(plan.holds_data and plan.provisions for plan in plan_volumes(change))
-    if revisions <= {new.workload_revision} and not replaces_volumes:
+    if not replaces_volumes and not replaces_running_pods(new, running):
         return []
     members = [Member(shard, 1) for shard in range(new.shards or 1)]
     claims = read_claims(new.api, new.namespace) if old.storage.size or new.storage.size else {}

@@ -18,6 +18,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
 from valkeyctl.kube.pods.eviction import delete_pod, evict
+from valkeyctl.kube.pods.resize import announce_memory_limits
 from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of, read_pod_states
 from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
@@ -178,7 +179,8 @@ class PodReplacer:
         """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.
 
         This also resumes the Deployments that have no Pod, and pauses those that have replaced theirs. For
-        StatefulSets, it runs `VolumeReplacer.repair`. Raises NoRoomError if the extra copies must go.
+        StatefulSets, it runs `VolumeReplacer.repair` and `announce_memory_limits`. Raises NoRoomError if the extra
+        copies must go.
         """
         if time.monotonic() - self._refreshed_at < if_older_than_s:
             return
@@ -187,6 +189,7 @@ class PodReplacer:
             for pod in self._volumes.read_pods(self.session.members)
         ]
         self._volumes.repair(self.pods)
+        announce_memory_limits(self.api, self.pods)
         self._room.check(self.pods)
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))

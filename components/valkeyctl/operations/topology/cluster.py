@@ -50,6 +50,7 @@ from valkeyctl.operations.output.progress import Health
 from valkeyctl.operations.pods.repair import drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.pods.watch import check_overloaded
 from valkeyctl.operations.props import Props, endpoint_outputs
+from valkeyctl.operations.resize.plan import plan_resize
 from valkeyctl.operations.rollout.canary import migration_waits_for_code
 from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout, with_placed_primaries
 from valkeyctl.operations.rollout.extra_copy import preview_extra_copy
@@ -122,7 +123,8 @@ class ClusterTopology(Topology):
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
         volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
         pod_states = volumes.read_pods(session.spec.members)
-        pods = rollout_pods(pod_states, revision=query.revision)
+        resize = plan_resize(session.discovery, pod_states, self.desired.workload_revision, self.desired.size)
+        pods = resize.remaining(rollout_pods(pod_states, revision=query.revision))
         outdated = any(pod.needs_replacement for pod in pods.values())
         spec = with_placed_primaries(session, view, pod_states, is_update=query.spec_changed and not outdated)
         planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
@@ -143,8 +145,9 @@ class ClusterTopology(Topology):
         data_loss = data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view))
         shown = planned.actions if isinstance(planned, Steps) and not query.spec_changed else ()
         return Observation(
-            up_to_date=isinstance(planned, Done) and not outdated and not repairs,
+            up_to_date=isinstance(planned, Done) and not (outdated or resize.resizes or repairs),
             todo=(*_plan_lines(planned, migration), *map(PlanLine, repairs)),
+            resize=resize.preview(),
             rollout=self._preview_rollout(session.api, spec, view, pods, formed=query.formed),
             data_loss=data_loss,
             promotion=describe_forced_steps(spec, view, shown, is_loss_shown=data_loss is not None),

@@ -52,6 +52,7 @@ from valkeyctl.operations.primary.switchover import (
     spec_with_fresh_primary,
 )
 from valkeyctl.operations.props import AssignmentInputs, Props, SwitchoverSpec, endpoint_outputs
+from valkeyctl.operations.resize.plan import plan_resize
 from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.rollout.execute import GroupRollout
 from valkeyctl.operations.rollout.extra_copy import preview_extra_copy
@@ -105,7 +106,9 @@ class ReplicationTopology(Topology):
         observed = observe_group(session, sentinels, status, query.timeout_s)
         volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
         pod_states = volumes.read_pods(session.spec.members)
-        pods = rollout_pods(pod_states, revision=query.revision)
+        resize = plan_resize(session.discovery, pod_states, self.desired.workload_revision, self.desired.size)
+        pods = resize.remaining(rollout_pods(pod_states, revision=query.revision))
+        outdated = any(pod.needs_replacement for pod in pods.values())
         final_spec = replace(observed.spec, primary=self._final_primary(observed, status))
         adds_replica = self.desired.may_add_replica and query.formed
         extra = preview_extra_copy(self.desired, session.api, pods.values(), formed=query.formed)
@@ -125,8 +128,9 @@ class ReplicationTopology(Topology):
         is_shown = _promotes(observed.plan) and not query.spec_changed
         tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
         return Observation(
-            up_to_date=not (todo or rollout) and not any(pod.needs_replacement for pod in pods.values()),
+            up_to_date=not (todo or rollout or resize.resizes or outdated),
             todo=todo,
+            resize=resize.preview(),
             rollout=rollout,
             data_loss=data_loss_blocker(
                 lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)

@@ -1,0 +1,281 @@
+"""A resize in place: which Pods get it, in which order, and what remains for the rollout."""
+
+from collections.abc import Iterator, Mapping
+from copy import deepcopy
+from dataclasses import dataclass, field, replace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import PODS, SETS, Object, pod, store, with_memory_limit, workload
+from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
+from valkeyctl.dataplane.info import Memory
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.wait import Clock
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.labels import WorkloadKind
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.resize import announce_memory_limits
+from valkeyctl.kube.pods.size import server_container, server_status
+from valkeyctl.kube.pods.state import NODE_LOST, PodState, VolumeChange, read_pod_states
+from valkeyctl.operations.change import Change, PodTemplate, parse_preflight
+from valkeyctl.operations.memory.limits import read_limits
+from valkeyctl.operations.memory.servers import ServerMemory
+from valkeyctl.operations.preflight.immutable import refuse_unsafe
+from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.resize import execute
+from valkeyctl.operations.resize.plan import ResizePlan, in_rounds, plan_resize
+
+REVISIONS = "/apis/apps/v1/namespaces/valkey/controllerrevisions"
+REPLICA, PRIMARY = MEMBERS = Member(0, 1), Member(0, 0)
+NO_ROOM = {"type": "PodResizePending", "status": "True", "reason": "Deferred", "message": "not enough memory"}
+FAILING = {"type": "PodResizeInProgress", "status": "True", "reason": "Error", "message": "below current usage"}
+SLOW = {"type": "PodResizeInProgress", "status": "True"}
+
+
+class KilledError(Exception):
+    pass
+
+
+class ResizingApi(FakeApi):
+    """An API server with `pods/resize`. It changes only the Pod's spec."""
+
+    def _dispatch(self, method: str, path: str, query: dict[str, str], body: Object | None) -> tuple[int, Object]:
+        return super()._dispatch(method, path.removesuffix("/resize"), query, body)
+
+
+@dataclass
+class World(Clock, Operation):
+    """One shard. The kubelets act while the update sleeps, unless `stuck` has a condition for their Pod."""
+
+    fake: FakeApi
+    limit_mib: int = 256
+    server: ServerMemory = field(default_factory=lambda: ServerMemory(Memory(MIB, ""), is_primary=False))
+    stuck: dict[Member, Object] = field(default_factory=dict[Member, Object])
+    applied: list[Member] = field(default_factory=list[Member])
+    warnings: list[str] = field(default_factory=list[str])
+    crashes: bool = False
+    kill_after: Member | None = None
+    time_s: float = 0.0
+
+    def __post_init__(self) -> None:
+        self.discovery = MemberDiscovery(connect(self.fake.kubeconfig, None), "valkey", "sessions")
+        self.declare(self.limit_mib)
+        for member in MEMBERS:
+            self.create_pod(member)
+
+    @property
+    def revision(self) -> str:
+        return f"base+{self.limit_mib}"
+
+    def declare(self, limit_mib: int) -> None:
+        self.limit_mib = limit_mib
+        statefulset = workload(0, revision=self.revision)
+        statefulset["status"]["updateRevision"] = f"hash-{limit_mib}"
+        with_memory_limit(statefulset["spec"]["template"], spec=limit_mib * MIB, actual=f"{limit_mib}Mi")
+        self.fake.put(f"{SETS}/sessions-s0", statefulset)
+        self.fake.put(f"{REVISIONS}/hash-{limit_mib}", {"data": deepcopy(statefulset)})
+
+    def create_pod(self, member: Member) -> None:
+        manifest = pod(0, member.ordinal, revision=self.revision)
+        manifest["metadata"]["labels"]["controller-revision-hash"] = f"hash-{self.limit_mib}"
+        with_memory_limit(manifest, spec=self.limit_mib * MIB, actual=f"{self.limit_mib}Mi")
+        server_status(manifest)["resources"] = server_container(manifest)["resources"]
+        store(self.fake, manifest)
+
+    def manifest(self, member: Member) -> Object:
+        return self.fake.objects[f"{PODS}/sessions-{member}"]
+
+    def now(self) -> float:
+        return self.time_s
+
+    def sleep(self, seconds: float) -> None:
+        self.time_s += 20 * seconds
+        for member in MEMBERS:
+            manifest = self.manifest(member)
+            wanted = server_container(manifest)["resources"]
+            status = server_status(manifest)
+            if member in self.stuck:
+                manifest["status"]["conditions"].append(self.stuck[member])
+            elif status["resources"]["limits"] != wanted["limits"]:
+                status.update(resources=wanted, restartCount=int(self.crashes))
+                self.applied.append(member)
+                if member == self.kill_after:
+                    self.kill_after = None
+                    raise KilledError
+
+    def warn(self, message: str, /) -> None:
+        self.warnings.append(message)
+
+    def read_servers(self, _: object, endpoints: Mapping[Member, object]) -> dict[Member, ServerMemory]:
+        return {member: replace(self.server, is_primary=member == PRIMARY) for member in endpoints}
+
+    def pods(self) -> list[PodState]:
+        return read_pod_states(self.discovery, MEMBERS)
+
+    def plan(self, **changes: Any) -> ResizePlan:
+        return plan_resize(self.discovery, [replace(state, **changes) for state in self.pods()], self.revision, {})
+
+    def update(self, limit_mib: int) -> None:
+        self.declare(limit_mib)
+        settings = {"live": MemoryBudget(limit_mib * MIB).directives()}
+        desired = AssignmentInputs(replicas=1, settings=settings, memory_limit=limit_mib * MIB)
+        execute.Resizer(desired, self.discovery, Mock(ConnectionPool), self, self).run(self.plan())
+
+    def outdated(self) -> set[Member]:
+        return {state.member for state in self.pods() if state.outdated}
+
+    def limits_mib(self, member: Member) -> tuple[int, int]:
+        """Return the limit in force, and the one that the agent uses."""
+        limits = read_limits(self.discovery)[member]
+        return (limits.actual or 0) // MIB, (limits.spec or 0) // MIB
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+    world = World(ResizingApi())
+    monkeypatch.setattr(execute, "read_servers", world.read_servers)
+    yield world
+    world.fake.close()
+
+
+@pytest.mark.parametrize("limit", [128, 512])
+def test_replica_is_resized_first_and_nothing_remains(world: World, limit: int) -> None:
+    world.update(limit)
+    assert world.applied == [REPLICA, PRIMARY]
+    assert world.limits_mib(REPLICA) == world.limits_mib(PRIMARY) == (limit, limit)
+    assert (world.outdated(), world.warnings, world.plan().preview()) == (set(), [], ())
+
+
+def test_one_pod_goes_first_and_then_one_per_shard() -> None:
+    members = [Member(shard, ordinal) for shard in range(2) for ordinal in range(3)]
+    rounds = [" ".join(map(str, one)) for one in in_rounds(members, {Member(0, 0), Member(1, 2)})]
+    assert rounds == ["s0-1", "s0-2 s1-0", "s1-1", "s0-0 s1-2"]
+
+
+def test_preview_changes_nothing(world: World) -> None:
+    version = world.fake.now
+    size = {"requests": {"memory": "1Gi"}, "limits": {"memory": "1Gi"}}
+    (line,) = plan_resize(world.discovery, world.pods(), "base+1024", size).preview()
+    assert "resize s0-0, s0-1 in place" in line
+    assert world.fake.now == version
+
+
+@pytest.mark.parametrize("condition", [NO_ROOM, FAILING, SLOW])
+def test_primary_uses_its_memory_only_after_the_replica_was_replaced(world: World, condition: Object) -> None:
+    world.stuck[REPLICA] = condition
+    world.update(512)
+    assert world.outdated() == {REPLICA}
+    assert condition.get("message", "in time") in world.warnings[0]
+    assert server_container(world.manifest(REPLICA))["resources"]["limits"] == {"memory": "256Mi"}, "withdrawn"
+    assert world.limits_mib(PRIMARY) == (512, 256)
+    world.create_pod(REPLICA)
+    announce_memory_limits(world.discovery.api, world.pods())
+    assert world.limits_mib(PRIMARY) == (512, 512)
+
+
+@pytest.mark.parametrize("last", MEMBERS)
+@pytest.mark.parametrize("limit", [256, 512, 1024])
+def test_killed_update_is_reverted_resumed_or_superseded(world: World, last: Member, limit: int) -> None:
+    world.kill_after = last
+    with pytest.raises(KilledError):
+        world.update(512)
+    world.update(limit)
+    assert world.limits_mib(REPLICA) == world.limits_mib(PRIMARY) == (limit, limit)
+    assert world.outdated() == set()
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "fact"),
+    [
+        ("/resize", 404, "1.33"),
+        ("/resize", 403, "refuses"),
+        ("/resize", 422, "refuses"),
+        (REVISIONS, 403, "controllerrevisions"),
+        (REVISIONS, 404, "no record"),
+    ],
+)
+def test_refused_resize_is_left_to_the_rollout(world: World, path: str, status: int, fact: str) -> None:
+    world.fake.fault = lambda _, requested: status if path in requested else None
+    world.update(512)
+    (warning,) = world.warnings
+    assert fact in warning
+    assert world.plan().preview() == (warning,)
+    assert (world.applied, world.outdated()) == ([], set(MEMBERS))
+
+
+@pytest.mark.parametrize(
+    ("container", "fact"),
+    [
+        ({"image": "edited"}, "more than the size"),
+        ({"resources": {"limits": {"memory": "256Mi", "cpu": "1"}}}, "limits.cpu"),
+        ({"resizePolicy": [{"resourceName": "memory", "restartPolicy": "RestartContainer"}]}, "resizePolicy"),
+        ({"env": [{"name": "N", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu"}}}]}, "resourceFieldRef"),
+    ],
+)
+def test_container_that_a_resize_would_not_update_is_replaced(world: World, container: Object, fact: str) -> None:
+    original = world.fake.objects[f"{REVISIONS}/hash-256"]["data"]["spec"]["template"]
+    for manifest in (original, *map(world.manifest, MEMBERS)):
+        server_container(manifest).update(container)
+    world.declare(512)
+    assert fact in world.plan().obstacles[PRIMARY]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"revision": "other+256"},
+        {"revision": "0123456789abcdef"},
+        {"server_running": False},
+        {"terminating": True},
+        {"reason": NODE_LOST},
+        {"volume_change": VolumeChange.REPLACE},
+        {"workload_kind": WorkloadKind.DEPLOYMENT},
+    ],
+)
+def test_pod_that_needs_more_than_a_resize_gets_none(world: World, change: Object) -> None:
+    world.declare(512)
+    assert world.plan().resizes
+    assert not world.plan(**change).resizes
+
+
+@pytest.mark.parametrize(
+    ("change", "fact"),
+    [
+        ({"memory": Memory(MIB, "", resident=120 * MIB)}, "resident memory"),
+        ({"memory": Memory(170 * MIB, "")}, "maxmemory"),
+        ({"is_saving": True}, "fork"),
+        ({"aof_busy": True}, "fork"),
+    ],
+)
+def test_server_that_may_not_fit_can_grow_but_not_shrink(world: World, change: Object, fact: str) -> None:
+    world.server = replace(world.server, **change)
+    world.update(128)
+    assert fact in world.warnings[0]
+    assert (world.applied, world.outdated()) == ([], set(MEMBERS))
+    world.update(512)
+    assert world.outdated() == set()
+
+
+def test_lower_limit_stops_at_the_first_server_that_it_harms(world: World) -> None:
+    world.crashes = True
+    with pytest.raises(BlockedError, match="sessions-s0-1"):
+        world.update(128)
+    assert world.applied == [REPLICA]
+
+
+def test_only_copy_needs_consent_only_if_it_cannot_be_resized(world: World) -> None:
+    template = with_memory_limit({}, spec=512 * MIB, actual="512Mi")
+    location = {"namespace": "valkey", "instance": "sessions", "kubeconfig": world.fake.kubeconfig}
+    old = parse_preflight({**location, "replicas": 0, "workload_revision": world.revision})
+    new = replace(old, workload_revision="base+512", pod_templates=(PodTemplate("sessions-s0", "", template),))
+    change = Change(old, new, Mock(), is_new=False, is_in_state=True)
+    refuse_unsafe(change, None)
+    world.fake.fault = lambda _, path: 403 if "/resize" in path else None
+    with pytest.raises(ChangeRefusedError, match="lose all data"):
+        refuse_unsafe(change, None)
