@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from itertools import cycle
 
 from valkeyctl.backup.dataset import volatile_hash_count
+from valkeyctl.backup.key_copy import copy_keys
 from valkeyctl.backup.manifest import (
     Creator,
     Manifest,
@@ -27,8 +29,8 @@ from valkeyctl.backup.manifest import (
 from valkeyctl.backup.names import MAX_SHRINK_PERCENT
 from valkeyctl.backup.report import PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import delete_backup, hold_before_drop
-from valkeyctl.backup.snapshot import open_snapshot, rdb_version
-from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
+from valkeyctl.backup.snapshot import SnapshotEndedError, open_snapshot, rdb_version
+from valkeyctl.backup.sources import Servers, ServerState, Shard, UnstableError, plan_shards
 from valkeyctl.backup.storage import Meter, Storage, StorageError
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -41,6 +43,8 @@ from valkeyctl.dataplane.wait import Poll
 WAIT_S = 300.0
 #: Seconds that a replica has to reach the offset that its primary had, before it counts as not in sync.
 CATCH_UP_S = 10.0
+#: The snapshots of a shard that must end early before it is copied key by key. One can be due to a restart.
+SNAPSHOT_ATTEMPTS = 2
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.5, 15.0
 _POLL_S = 0.05
 
@@ -67,6 +71,7 @@ class BackupRun:
     held: list[str] = field(init=False, default_factory=list[str])
     _start: datetime = field(init=False, default_factory=lambda: datetime.now(UTC))
     _files: dict[int, ShardFile] = field(init=False, default_factory=dict[int, ShardFile])
+    _ended_snapshots: Counter[int] = field(init=False, default_factory=Counter[int])
     _versions: set[str] = field(init=False, default_factory=set[str])
 
     def __post_init__(self) -> None:
@@ -126,29 +131,55 @@ class BackupRun:
         ) from failure
 
     def _store(self, shard: Shard) -> ShardFile:
-        """Store a snapshot of the shard. Raises UnstableError if it may not hold exactly the keys of its slots.
+        """Store the shard's file. Raises UnstableError if it may not hold exactly the keys of its slots.
 
-        The snapshot's offset lies between two observations of the primary that show the same slots and no migration.
+        The data is from between two observations of the primary that show the same slots and no migration.
         """
         primary = self.servers.observe(shard.primary.endpoint)
         shard.require_unchanged(primary)
         source = self._choose_source(shard, primary)
-        version = server_version(source.info)
+        if self._ended_snapshots[shard.number] < SNAPSHOT_ATTEMPTS:
+            stored = self._store_snapshot(shard, primary, source)
+        else:
+            stored = self._store_key_by_key(shard, primary, source)
+        self._versions.add(server_version(source.info))
+        role = "primary" if source.is_primary else "replica"
+        contents = f"{pluralize(stored.keys, 'key')}, {format_bytes(stored.size_bytes)}"
+        self.report.progress(f"stored {stored.file} from {role} {source.endpoint.pod}: {contents}")
+        return stored
+
+    def _store_snapshot(self, shard: Shard, primary: ServerState, source: ServerState) -> ShardFile:
+        try:
+            with open_snapshot(source.endpoint, self.servers.credentials(), server_version(source.info)) as chunks:
+                forked = self.servers.observe(source.endpoint)
+                shard.require_unchanged(self.servers.observe(primary.endpoint), since=primary)
+                stored = self._write(shard, source, chunks)
+        except SnapshotEndedError:
+            self._ended_snapshots[shard.number] += 1
+            raise
+        return replace(stored, keys_exact=_write_counters(source) == _write_counters(forked))
+
+    def _store_key_by_key(self, shard: Shard, primary: ServerState, source: ServerState) -> ShardFile:
+        # If this fails too, as for a very large key, snapshots get another chance.
+        self._ended_snapshots[shard.number] = 0
+        stored = self._write(shard, source, copy_keys(source, self.servers.credentials()))
+        shard.require_unchanged(self.servers.observe(primary.endpoint), since=primary)
+        after = self.servers.observe(source.endpoint)
+        if not after.is_primary and not after.follows(primary):
+            raise UnstableError(f"{source.endpoint.pod} lost its primary while its keys were copied")
+        self.report.warn(
+            f"shard {shard.number} was copied key by key, so its keys are not from one point in time: its snapshots "
+            "ended early. If memory ran short, `valkeyctl status` gives the limit that a snapshot needs"
+        )
+        return replace(stored, key_by_key=True)
+
+    def _write(self, shard: Shard, source: ServerState, chunks: Iterable[bytes]) -> ShardFile:
         file = f"shard-{shard.number}.rdb"
+        taken_at = timestamp()
         meter = Meter()
-        with open_snapshot(source.endpoint, self.servers.credentials(), version) as chunks:
-            taken_at = timestamp()
-            forked = self.servers.observe(source.endpoint)
-            shard.require_unchanged(self.servers.observe(primary.endpoint), since=primary)
-            self.storage.write(f"{self.name}/{file}", meter.measure(chunks, f"storing {file}", self.report))
+        self.storage.write(f"{self.name}/{file}", meter.measure(chunks, f"storing {file}", self.report))
         databases = keys_by_database(source.info)
         memory = parse_memory(source.info)
-        self._versions.add(version)
-        keys = sum(databases.values())
-        role = "primary" if source.is_primary else "replica"
-        self.report.progress(
-            f"stored {file} from {role} {source.endpoint.pod}: {pluralize(keys, 'key')}, {format_bytes(meter.size)}"
-        )
         return ShardFile(
             shard=shard.number,
             file=file,
@@ -158,8 +189,7 @@ class BackupRun:
             size_bytes=meter.size,
             sha256=meter.digest.hexdigest(),
             rdb_version=rdb_version(meter.first_chunk),
-            keys=keys,
-            keys_exact=_write_counters(source) == _write_counters(forked),
+            keys=sum(databases.values()),
             volatile_hashes=volatile_hash_count(source.info),
             databases={int(name.removeprefix("db")): count for name, count in databases.items()},
             memory_bytes=memory.data if memory else 0,

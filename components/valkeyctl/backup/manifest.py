@@ -65,6 +65,7 @@ class ShardFile:
         volatile_hashes: How many of `keys` are hashes with expiring fields, which vanish with their last field.
         databases: `keys` by database number.
         memory_bytes: The memory that the keys took on the source.
+        key_by_key: The file is no snapshot: each key has a value that it had at some time after `taken_at`.
     """
 
     shard: int
@@ -80,6 +81,7 @@ class ShardFile:
     volatile_hashes: int = 0
     databases: Mapping[int, int] = field(default_factory=dict[int, int], hash=False)
     memory_bytes: int = 0
+    key_by_key: bool = False
 
     def __post_init__(self) -> None:
         if not re.fullmatch(SHARD_FILE_PATTERN, self.file):
@@ -168,6 +170,7 @@ class Manifest:
             "sizeBytes": self.size_bytes,
             "memoryBytes": self.memory_bytes,
             "held": self.held,
+            "keyByKey": any(shard.key_by_key for shard in self.shards),
             "shrunkFrom": list(self.shrunk_from),
         }
 

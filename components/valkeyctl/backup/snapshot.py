@@ -27,6 +27,10 @@ _DISKLESS_HEADER = re.compile(rb"\$EOF:(.{40})\r\n", re.DOTALL)
 _RDB_HEADER = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
 
 
+class SnapshotEndedError(ConnectFailedError):
+    """The server closed the connection early, as it does when the memory guard ends its fork."""
+
+
 @contextmanager
 def open_snapshot(endpoint: Endpoint, credentials: Credentials, version: str) -> Generator[Iterator[bytes]]:
     """Request a snapshot, wait until the server has forked, and yield an iterator over the bytes of the RDB file.
@@ -71,7 +75,7 @@ def _read_line(stream: BufferedReader, endpoint: Endpoint) -> bytes:
     while (line := stream.readline(_MAX_LINE_BYTES)) == b"\n":
         pass
     if not line:
-        raise ConnectFailedError("the server closed the connection", where=describe_endpoint(endpoint))
+        raise SnapshotEndedError("the server closed the connection", where=describe_endpoint(endpoint))
     if line.startswith(b"-"):
         raise translate_reply(ResponseError(line[1:].decode(errors="replace").strip()), endpoint)
     return line
@@ -86,7 +90,7 @@ def _until_mark(stream: BufferedReader, mark: bytes, endpoint: Endpoint) -> Iter
             chunk = stream.read(_CHUNK_BYTES)
         if not chunk:
             what = "the transfer of the snapshot ended early; if memory ran short, `valkeyctl status` suggests a limit"
-            raise ConnectFailedError(what, where=describe_endpoint(endpoint))
+            raise SnapshotEndedError(what, where=describe_endpoint(endpoint))
         data = tail + chunk
         tail = data[-len(mark) :]
         yield data[: -len(mark)]

@@ -210,7 +210,8 @@ def _backup_table(backups: list[Mapping[str, Any]]) -> Table:
 
 def _note(backup: Mapping[str, Any]) -> list[str]:
     """Return the cell with the flags of a listed backup, or no cell."""
-    flags = [flag for key, flag in (("shrunkFrom", "SHRUNK"), ("held", "HELD")) if backup.get(key)]
+    names = {"shrunkFrom": "SHRUNK", "held": "HELD", "keyByKey": "KEY-BY-KEY"}
+    flags = [flag for key, flag in names.items() if backup.get(key)]
     return [",".join(flags)] if flags else []
 
 

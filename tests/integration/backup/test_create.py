@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,12 +15,14 @@ from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD
 from tests.dataplane.scaling import LIBRARY, fill, formed_spec, scale
-from tests.dataplane.servers import NEWEST, PORT, Fleet
+from tests.dataplane.servers import NEWEST, PORT, VERSIONS, Fleet
 from tests.integration.backup.instances import assert_exact_copy, backup_run, cluster, group, loaded
 from tests.timeouts import wait_until
-from valkeyctl.backup import create
+from valkeyctl.backup import create, key_copy
 from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import Reporter
+from valkeyctl.backup.restore.rdb import RdbFile
+from valkeyctl.backup.restore.reader import Entry, read_database
 from valkeyctl.backup.sources import Servers, ServerState
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem, planned_layout
@@ -213,3 +216,31 @@ def test_backup_waits_for_an_atomic_migration(tmp_path: Path) -> None:
     assert "slot migration is in progress on t-s1-0" in report.messages[1]
     assert manifest.shards[0].slots == "30-8191"
     assert_exact_copy(NEWEST, storage, manifest, keys)
+
+
+@pytest.mark.parametrize("line", VERSIONS)
+def test_key_by_key_copy_is_marked_and_has_each_key_once(
+    line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read_twice(*args: Any) -> list[list[Entry]]:
+        return 2 * list(read_database(*args))
+
+    monkeypatch.setattr(create, "SNAPSHOT_ATTEMPTS", 0)
+    monkeypatch.setattr(key_copy, "read_database", read_twice)
+    storage, log = DirectoryStorage(tmp_path), io.StringIO()
+    writes = ("SET n 7 PXAT 9999999999999", "RPUSH l a b", "HSET h f v", "ZADD z 1 m", "XADD x 1-1 f v", "SADD s 1 a")
+    with group(line, 1) as servers, servers.servers[FIRST].client() as client:
+        for command in (*writes, "COPY h h DB 3"):
+            client.execute_command(*command.split())
+        client.mset({"": "empty", "k" * 20_000: "v" * 100_000})
+        client.execute_command("FUNCTION", "LOAD", LIBRARY)
+        queries = (("DEBUG", "DIGEST"), ("FUNCTION", "LIST"), ("PEXPIRETIME", "n"))
+        expected = [client.execute_command(*query) for query in queries]
+        backup_run(servers, storage, Reporter(log)).run()
+    (manifest,) = list_backups(storage, pytest.fail)
+    assert manifest.summary()["keyByKey"]
+    assert "not from one point in time" in log.getvalue()
+    with loaded(line, storage, manifest, manifest.shards[0]) as client:
+        assert [client.execute_command(*query) for query in queries] == expected
+    batches = RdbFile((tmp_path / manifest.path_of(manifest.shards[0])).read_bytes()).batches(1 << 30)
+    assert sum(len(batch.strings) + len(batch.encoded) for batch in batches) == 9, "a restore can divide the file"

@@ -73,6 +73,8 @@ class BackupOrigin:
         sizes = self.storage.files(self.manifest.name)
         for shard in self.manifest.shards:
             require_size(self.storage, self.manifest, shard, sizes.get(shard.file))
+        if any(shard.key_by_key for shard in self.manifest.shards):
+            self.scratch.report.warn(f"{self} was copied key by key, so its keys are not from one point in time")
         shards = [partial(self._open_shard, shard) for shard in self.manifest.shards]
         return nullcontext(Contents(Dataset.from_manifest(self.manifest), shards))
 

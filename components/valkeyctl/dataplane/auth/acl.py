@@ -279,10 +279,20 @@ EXPORTER_RULES: Rules = _allow(
 )
 """The rules of `EXPORTER`. They omit `CONFIG GET`, which returns the replication password."""
 
-BACKUP_COMMANDS = ("info", "replconf", "sync")
+BACKUP_COMMANDS = (
+    "client|no-touch",
+    "dump",
+    "function|dump",
+    "info",
+    "pexpiretime",
+    "replconf",
+    "scan",
+    "select",
+    "sync",
+)
 """The commands of `BACKUP`. `SYNC` returns the whole dataset, but none of them changes it."""
-BACKUP_COMMANDS_IN_CLUSTER = ("cluster|nodes", "client|list")
-"""The commands with which `BACKUP` reads a node's slots and detects slot migrations."""
+BACKUP_COMMANDS_IN_CLUSTER = ("cluster|nodes", "client|list", "readonly")
+"""The commands with which `BACKUP` reads a node's slots, detects slot migrations, and reads a replica's keys."""
 
 SENTINEL_RULES_ON_SERVERS: Rules = (
     "resetchannels",
@@ -311,7 +321,7 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
         OPERATOR: operator,
         REPLICATION: (*_SLOT_IMPORT_RULES, *_REPLICA_RULES) if cluster else _REPLICA_RULES,
         EXPORTER: EXPORTER_RULES,
-        BACKUP: _allow(*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ())),
+        BACKUP: ("~*", *_allow(*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ()))),
         RESTORE: (*_KEY_BUILDING_RULES, *_allow(*RESTORE_COMMANDS)),
         ADMIN: UNRESTRICTED,
     }

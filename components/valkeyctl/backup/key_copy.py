@@ -1,0 +1,94 @@
+"""An RDB file that is assembled from `SCAN` and `DUMP`, for a server that lacks the memory for a fork (ADR 26).
+
+It has every key that exists throughout the copy, but the keys are not from one point in time. A `DUMP` payload is the
+type and the value as in an RDB file, followed by a footer. Format: `src/rdb.h` in Valkey's source code.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import defaultdict
+from collections.abc import Iterator
+from hashlib import blake2b
+
+from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
+from valkeyctl.backup.restore.reader import Entry, Expiry, read_database
+from valkeyctl.backup.sources import ServerState
+from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.info import keys_by_database
+
+_FOOTER = struct.Struct("<HQ")
+"""The RDB version and the checksum at the end of a payload."""
+_FIRST_VALKEY_VERSION = 80
+_EXPIRY_MS, _SELECT, _EOF = b"\xfc", b"\xfe", b"\xff"
+_NO_CHECKSUM = bytes(8)
+"""The checksum that a server does not verify. The manifest has the file's SHA-256 checksum."""
+_SHORT_LENGTHS, _LENGTH_OF_32_BITS = 64, b"\x80"
+
+
+class SeenKeys:
+    """A set of keys in about ten bytes each. `SCAN` can repeat a key, and a server refuses a file that does."""
+
+    def __init__(self) -> None:
+        self._buckets = defaultdict[bytes, bytearray](bytearray)
+
+    def add(self, key: bytes) -> bool:
+        """Add a key, and return whether it is new."""
+        digest = blake2b(key, digest_size=12).digest()
+        bucket = self._buckets[digest[:2]]
+        if digest[2:] in bucket:
+            return False
+        bucket.extend(digest[2:])
+        return True
+
+
+def copy_keys(source: ServerState, credentials: Credentials) -> Iterator[bytes]:
+    """Yield the bytes of an RDB file with the server's functions and keys. Read-only. Raises ValkeyctlError."""
+    endpoint = source.endpoint
+    remedy = "Run `valkeyctl status`. A key that exceeds the client buffers needs a higher memory limit."
+    try:
+        with Connection.open(
+            endpoint.pod, endpoint.address, endpoint.port, tls=credentials.tls, server_name=endpoint.host, remedy=remedy
+        ) as server:
+            if credentials.password:
+                server.call(("AUTH", credentials.user or "default", credentials.password))
+            # Otherwise every key would count as recently used.
+            server.call(("CLIENT", "NO-TOUCH", "ON"))
+            if source.slots is not None:
+                server.call(("READONLY",))
+            yield _head(server.call(("FUNCTION", "DUMP")))
+            for name in keys_by_database(source.info):
+                yield from _database(server, int(name.removeprefix("db")))
+    except RejectedError as error:
+        # The agents of release 0.3 do not grant these commands, but a later snapshot may succeed.
+        raise UnavailableError(f"cannot copy the keys of {endpoint.pod}", cause=error.cause) from error
+    yield _EOF + _NO_CHECKSUM
+
+
+def _head(functions: bytes) -> bytes:
+    """Return the signature and the functions, given the reply to `FUNCTION DUMP`."""
+    version, _ = _FOOTER.unpack(functions[-_FOOTER.size :])
+    signature = b"VALKEY%03d" if version >= _FIRST_VALKEY_VERSION else b"REDIS%04d"
+    return signature % version + functions[: -_FOOTER.size]
+
+
+def _database(server: Connection, number: int) -> Iterator[bytes]:
+    server.call(("SELECT", number))
+    yield _SELECT + _length(number)
+    seen = SeenKeys()
+    for batch in read_database(server, Expiry.ABSOLUTE):
+        yield b"".join([_record(entry) for entry in batch if seen.add(entry[0])])
+
+
+def _record(entry: Entry) -> bytes:
+    key, expires_at, payload = entry
+    expiry = _EXPIRY_MS + expires_at.to_bytes(8, "little") if expires_at else b""
+    value_type = payload[:1]
+    value = payload[1 : -_FOOTER.size]
+    return b"".join((expiry, value_type, _length(len(key)), key, value))
+
+
+def _length(number: int) -> bytes:
+    if number < _SHORT_LENGTHS:
+        return bytes([number])
+    return _LENGTH_OF_32_BITS + number.to_bytes(4, "big")
