@@ -1,6 +1,6 @@
 """The memory guard with real agents, servers and Sentinels. The cgroup's files are simulated, in the format of v2.
 
-`tests/cgroup_v2` and `tests/e2e/memory` have the real cgroups.
+`test_memory_under_load.py`, `tests/cgroup_v2` and `tests/e2e/memory` have the real cgroups.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ from tests.agent.topologies import LEASE, LEASE_DURATION_S, MANUAL, SENTINEL, fo
 from tests.core import core_on
 from tests.dataplane.servers import PORT
 from tests.passwords import SYSTEM_PASSWORDS
+from valkeyctl.agent.env import THROTTLE_PAUSE_MS
 from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
+from valkeyctl.agent.server.datadir import TEMPORARY_AOF
 from valkeyctl.cli.memory import guard_conditions
 from valkeyctl.dataplane.auth.acl import ADMIN, REPLICATION
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
@@ -51,6 +53,14 @@ def cgroups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Pod, "environment", property(lambda pod: environment(pod) | {"VALKEY_CGROUP": str(pod.folder)}))
 
 
+def declare_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Put the limit into the Pod template, so that the agents derive no directives from it."""
+    environment = cast("Any", Pod).environment.fget
+    monkeypatch.setattr(
+        Pod, "environment", property(lambda pod: environment(pod) | {MEMORY_LIMIT_VARIABLE: str(LIMIT)})
+    )
+
+
 def report(pod: Pod, used: int) -> None:
     """Report a cgroup that is at its limit, of which all but `used` bytes are clean page cache."""
     stat = {"anon": used - MIB, "file_dirty": MIB, "inactive_file": LIMIT - used, "active_file": MIB}
@@ -76,24 +86,37 @@ def has_child(pods: GroupPods, member: Member = FIRST) -> bool:
     return bool(fields["rdb_bgsave_in_progress"] or fields["aof_rewrite_in_progress"])
 
 
-def fork(pods: GroupPods, *command: str, member: Member = FIRST, used: int = THROTTLED) -> ServerConnection:
-    """Start a child that never ends, report `used` bytes, and return the connection that has sent `command`."""
+def fork(pods: GroupPods, *command: str, member: Member = FIRST, key_delay_us: int = 10_000_000) -> ServerConnection:
+    """Start a child that by default never ends, report a high usage, and return the connection of `command`."""
     pod = pods.pods[member]
-    pods.execute(member, "CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
+    pods.execute(member, "CONFIG", "SET", "rdb-key-save-delay", key_delay_us)
     link = connect_authenticated(pod.address, PORT, [SYSTEM_PASSWORDS[ADMIN].encode()], 5, user=ADMIN)
     link.send(command)
     eventually(lambda: has_child(pods, member), pods)
     children = subprocess.check_output(["pgrep", "-P", str(info(pods, member)["process_id"])], text=True)
     _replace(pod.folder / "cgroup.procs", children)
-    report(pod, used)
+    report(pod, THROTTLED)
     return link
 
 
-def throttle(pods: GroupPods, member: Member = FIRST, used: int = THROTTLED) -> None:
+def throttle(pods: GroupPods, member: Member = FIRST) -> None:
     """Start an AOF rewrite on a member that never ends, and wait until s0-0 is paused."""
     assert info(pods)["paused_actions"] == "none"
-    fork(pods, "BGREWRITEAOF", member=member, used=used).close()
+    fork(pods, "BGREWRITEAOF", member=member).close()
     eventually(lambda: info(pods)["paused_actions"] == "write", pods)
+
+
+def start_first_aof(pods: GroupPods) -> None:
+    """Start a rewrite of about 10 s on s0-0, with the file that marks it as the first one."""
+    pods.execute(FIRST, "EVAL", "for n = 1, 10000 do server.call('set', n, n) end", 0)
+    directory = pods.pods[FIRST].folder / "data" / "appendonlydir"
+    directory.mkdir()
+    (directory / TEMPORARY_AOF).touch()
+    fork(pods, "BGREWRITEAOF", key_delay_us=900).close()
+
+
+def stalls(pods: GroupPods) -> list[float]:
+    return [float(seconds) for seconds in re.findall(r"resuming writes after (\S+) s", pods.logs())]
 
 
 def conditions(pods: GroupPods) -> dict[str, str]:
@@ -104,13 +127,11 @@ def conditions(pods: GroupPods) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("topology", [LEASE, SENTINEL])
-def test_throttling_causes_no_failover_and_ends_a_blocked_child(version: str, topology: str) -> None:
+def test_long_pause_for_an_essential_fork_causes_no_failover(version: str, topology: str) -> None:
     with formed_group(version, topology, replicas=1) as (pods, keys):
-        throttle(pods)
-        started = time.monotonic()
-        eventually(lambda: not has_child(pods), pods)
-        assert time.monotonic() - started > LEASE_DURATION_S, "Sentinel and the Lease had the time to fail over"
-        assert "writes had waited 10 s" in pods.pods[FIRST].log()
+        start_first_aof(pods)
+        eventually(lambda: not has_child(pods) and info(pods)["paused_actions"] == "none", pods)
+        eventually(lambda: max(stalls(pods), default=0) > LEASE_DURATION_S, pods, 5)
         assert (info(pods)["role"], info(pods)["aof_last_bgrewrite_status"]) == ("master", "ok")
         assert pods.settled(FIRST)
         assert pods.has_keys(SECOND, keys | pods.fill(60))
@@ -130,7 +151,7 @@ def test_guard_keeps_a_longer_pause_and_allows_a_switchover(version: str) -> Non
         assert info(pods)["paused_timeout_milliseconds"] > 300_000
         pods.execute(FIRST, "CLIENT", "UNPAUSE")
 
-        throttle(pods, used=IDLE)  # After a child was ended, writes wait for the whole next attempt.
+        pods.execute(FIRST, "CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE")  # The longest that the guard sends.
         assert "CLIENT PAUSE" not in run_prestop(pods, FIRST)
         eventually(lambda: pods.settled(SECOND), pods)
         assert pods.has_keys(SECOND, keys)
@@ -144,17 +165,19 @@ def test_child_is_ended_without_the_agent(version: str) -> None:
         eventually(lambda: not has_child(pods) and info(pods)["paused_actions"] == "none", pods)
 
 
-def test_replica_pauses_its_primary_and_keeps_applying_the_stream(version: str) -> None:
+def test_replica_pauses_its_primary_briefly_and_keeps_applying_the_stream(version: str) -> None:
     with formed_group(version, SENTINEL, replicas=1) as (pods, _):
         throttle(pods, SECOND)
         assert info(pods, SECOND)["paused_actions"] == "none"
         eventually(lambda: not has_child(pods, SECOND), pods)
+        assert max(stalls(pods)) < 2
         assert pods.settled(FIRST)
 
 
 def test_client_that_keeps_sending_during_the_pause_is_disconnected(version: str) -> None:
     with formed_group(version, MANUAL, replicas=1) as (pods, _):
-        throttle(pods)
+        start_first_aof(pods)
+        eventually(lambda: info(pods)["paused_timeout_milliseconds"] > 2000, pods)
         with pods.open_connection(FIRST) as patient, pods.open_connection(FIRST) as streaming:
             patient.send(("SET", "patient", "1"))
             with suppress(ConnectionResetError):
@@ -167,13 +190,17 @@ def test_client_that_keeps_sending_during_the_pause_is_disconnected(version: str
             eventually(lambda: "queued in a pause" in conditions(pods).get("ClientsDisconnected", ""), pods)
 
 
-def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backlog(version: str) -> None:
+def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backlog(
+    version: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def write(mib: int) -> None:
         for _ in range(mib):
             pods.execute(FIRST, "SET", "large", "x" * MIB)
 
+    declare_limit(monkeypatch)
     with formed_group(version, MANUAL, replicas=1) as (pods, _), ExitStack() as connections:
-        # The backlog alone exceeds half of the replicas' buffer limit, which is 80 MiB with the loan.
+        # The backlog alone exceeds half of the replicas' buffer limit.
+        pods.execute(FIRST, "CONFIG", "SET", "client-output-buffer-limit", "replica 80mb 0 0")
         pods.execute(FIRST, "CONFIG", "SET", "repl-backlog-size", "42mb", "rdb-key-save-delay", 1_000_000)
         write(46)
         password = SYSTEM_PASSWORDS[REPLICATION].encode()
@@ -185,22 +212,23 @@ def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backl
         time.sleep(3)
         assert "delaying writes" not in pods.pods[FIRST].log()
         write(32)
+        replica.stream.sendall(b"\n")  # The keepalive of a replica that is loading.
         pods.execute(FIRST, "SET", "large", "x" * 12 * MIB)
         eventually(lambda: info(pods)["paused_actions"] == "write", pods)
 
 
 @pytest.mark.parametrize("command", ["PSYNC ? -1", "SYNC", "BGSAVE"])
-def test_guest_stalls_writes_once_and_briefly_and_fails_with_a_limit(version: str, command: str) -> None:
+def test_guest_stalls_writes_briefly_and_fails_with_a_limit(version: str, command: str) -> None:
     with formed_group(version, MANUAL, replicas=1) as (pods, _):
         for _attempt in range(3):
             with fork(pods, *command.split()):
                 eventually(lambda: not has_child(pods), pods)
             report(pods.pods[FIRST], IDLE)
-        (stall_s,) = re.findall(r"resuming writes after (\S+) s", pods.pods[FIRST].log())
-        assert 1 < float(stall_s) < 2
+            time.sleep(1)  # The agent must read the usage before the next fork.
+        assert 1 < max(stalls(pods)) < 2
+        assert sum(stalls(pods)) < 6
         eventually(lambda: "a memory limit of about" in conditions(pods).get("ChildProcessEnded", ""), pods)
         assert pods.has_keys(SECOND, pods.fill(60))
-        throttle(pods)  # The instance's own redundancy is not affected.
 
 
 def test_client_buffers_borrow_the_memory_that_the_data_does_not_use(version: str) -> None:
@@ -251,10 +279,7 @@ def test_standby_stops_reading_from_its_source_while_a_member_forks(version: str
 def test_standby_stops_following_a_source_that_outgrows_it(
     version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environment = cast("Any", Pod).environment.fget
-    monkeypatch.setattr(
-        Pod, "environment", property(lambda pod: environment(pod) | {MEMORY_LIMIT_VARIABLE: str(LIMIT)})
-    )
+    declare_limit(monkeypatch)
     with (
         source_server(tmp_path, version) as source,
         new_instance(version, 1, maxmemory="20mb") as pods,

@@ -49,9 +49,13 @@ find_child() {
   done <"$cgroup/cgroup.procs"
 }
 
-# Valkey ends its own children with SIGUSR1, and does not count that as a failed save or rewrite.
+# Valkey does not count SIGUSR1 as a failure, and forks again at once. That suits an RDB save, whose failure would make
+# it reject writes. An AOF rewrite gets SIGKILL, so that Valkey backs off after the third failure.
 end_child() {
-  if [ "$child" != 0 ]; then echo "$child" >"$run/memory-ended" && kill -USR1 "$child"; fi
+  [ "$child" != 0 ] || return 0
+  signal=USR1
+  if [ -e "${VALKEY_DATA:-/data}/temp-rewriteaof-$child.aof" ]; then signal=KILL; fi
+  echo "$child" >"$run/memory-ended" && kill -s "$signal" "$child"
 }
 
 answer_requests() {

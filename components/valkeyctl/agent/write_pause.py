@@ -44,6 +44,11 @@ class WritePause:
         self._connected_at = float("-inf")
         self._sentinels_reset_at = float("-inf")
 
+    @property
+    def link(self) -> ServerConnection | None:
+        """Return the connection that `connect` has opened, if there is one."""
+        return self._connection.link
+
     def _open(self) -> ServerConnection:
         if self._primary and self._upstream is not None:
             return self._upstream.connect_to_upstream()
@@ -106,7 +111,7 @@ class WritePause:
         query = ("INFO", "clients")
         shorten = (("CLIENT", "UNPAUSE"), ("CLIENT", "PAUSE", RELEASE_MS, "WRITE"))
         try:
-            if 0 < _remaining_ms(link.execute(query)[0]) <= THROTTLE_PAUSE_MS:
+            if RELEASE_MS < _remaining_ms(link.execute(query)[0]) <= THROTTLE_PAUSE_MS:
                 # The transaction shows whether a longer pause has begun since the query.
                 replies = link.execute(("MULTI",), query, *shorten, ("EXEC",))[-1]
                 if isinstance(replies, list) and (other_ms := _remaining_ms(replies[0])) > THROTTLE_PAUSE_MS:

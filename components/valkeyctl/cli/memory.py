@@ -29,6 +29,7 @@ CROWDED_SHARE = 0.85
 """The share of the limit above which resident memory uses up what the budget keeps for copy-on-write."""
 _REPORTED: Mapping[str, str] = {
     MemoryEvent.CHILD_ENDED: "",
+    MemoryEvent.SYNC_DELAYED: ". Check the network, CPU and volume of that replica, or raise `resources.limits.memory`",
     MemoryEvent.LOWERED: ". Keys may be evicted or writes rejected. Raise `resources.limits.memory`",
     MemoryEvent.DISCONNECTED: ". Use smaller requests and replies and read them, or raise `resources.limits.memory`",
 }

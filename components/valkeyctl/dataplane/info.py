@@ -258,9 +258,3 @@ def minor_version_tuple(version: str) -> tuple[int, int] | None:
 def parse_client_list(reply: bytes) -> list[dict[str, str]]:
     """Return the fields of each client in a reply to `CLIENT LIST`."""
     return [dict(re.findall(r"([\w-]+)=(\S*)", line)) for line in reply.decode(errors="replace").splitlines()]
-
-
-def fork_duration_s(fields: Mapping[str, str], elapsed_s: float) -> float:
-    """Estimate the whole duration of the running child from `INFO`. Returns `elapsed_s` if it reports no progress."""
-    progress = float(fields["current_fork_perc"]) / 100  # It includes up to 8 MiB that socket buffers took at once.
-    return elapsed_s / (max(progress - (8 << 20) / int(fields["used_memory"]), progress / 4) or 1)

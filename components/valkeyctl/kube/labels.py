@@ -338,5 +338,6 @@ class MemoryEvent(StrEnum):
 
     THROTTLED = "WritesThrottled"
     CHILD_ENDED = "ChildProcessEnded"
+    SYNC_DELAYED = "FullSyncDelayed"
     LOWERED = "MaxmemoryLowered"
     DISCONNECTED = "ClientsDisconnected"

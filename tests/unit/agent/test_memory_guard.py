@@ -5,92 +5,189 @@ import time
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import ANY, Mock
 
 import pytest
 
 from valkeyctl.agent.files import AppliedConfig
-from valkeyctl.agent.memory import clients, fragmentation, guard
-from valkeyctl.agent.memory.guard import Cause, Pressure, find_pressure
-from valkeyctl.agent.memory.reading import Reading, Usage
-from valkeyctl.dataplane.info import parse_memory
+from valkeyctl.agent.memory import clients, fragmentation
+from valkeyctl.agent.memory.backoff import Backoff, plan_backoff
+from valkeyctl.agent.memory.reading import Primary, Reading, Replica, Usage, Volume
+from valkeyctl.agent.memory.rules import Cause, End, Pause, Rewrite, Run, decide
+from valkeyctl.agent.memory.state import State, observe
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Address
 
 LIMIT, MAXMEMORY = 256 * MIB, 179 * MIB
-SAVING = {"rdb_bgsave_in_progress": 1, "rdb_current_bgsave_time_sec": 5, "rdb_changes_since_last_save": 10}
-BEYOND_BACKLOG = {"mem_clients_slaves": MIB}
-FOLLOWING = {"master_host": "127.0.0.1", "master_port": 40000}
+TICK_S = 0.05
 
 
-def replica(user: str = "_replication", buffered_mib: int = 0, *, cmd: str = "psync", age: int = 5) -> dict[str, str]:
-    return {"id": user, "user": user, "cmd": cmd, "age": str(age), "omem": str(buffered_mib * MIB), "flags": "S"}
+def replica(user: str = "_replication", buffered_mib: int = 0, *, command: str = "psync") -> Replica:
+    return Replica(client_id=1, user=user, host="10.0.0.1", command=command, age_s=5, buffered=buffered_mib * MIB)
 
 
-def reading(used_mib: int, *links: dict[str, str], child: int = 0, save: str = "", **fields: object) -> Reading:
-    info = {name: str(value) for name, value in {"maxmemory": MAXMEMORY, "used_memory": MAXMEMORY, **fields}.items()}
-    budget, memory = MemoryBudget(LIMIT), parse_memory(info)
-    assert memory is not None
-    usage = Usage(LIMIT, used_mib * MIB, child=child)
-    return Reading(usage, budget, memory, info, {**budget.directives(), "save": save}, links)
+def reading(used_mib: int, *replicas: Replica, save: str = "", **fields: object) -> Reading:
+    fields = {"role": "master", "maxmemory": MAXMEMORY, "used_memory": MAXMEMORY, **fields}
+    info = {name: str(value) for name, value in fields.items()}
+    config = {**MemoryBudget(LIMIT).directives(), "save": save}
+    return Reading(at=0, usage=Usage(LIMIT, used_mib * MIB), info=info, config=config, replicas=replicas)
 
 
-OWN_CHILD, MANUAL, STANDBY = (Pressure(Cause.CHILD, *more) for more in ((), (True,), (True, ("standby",))))
-PRESSURES = {
-    "a child has room": (reading(200, replica(), child=7, **SAVING), None),
-    "a full sync": (reading(230, replica(), child=7, **SAVING), OWN_CHILD),
-    "an AOF rewrite, for which a standby waits": (reading(230, replica("standby"), child=7), OWN_CHILD),
-    "a snapshot that `save` schedules": (reading(230, child=7, save="60 1", **SAVING), OWN_CHILD),
-    "BGSAVE before one is due": (reading(230, child=7, save="60 1000", **SAVING), MANUAL),
-    "BGSAVE": (reading(230, replica(cmd="replconf"), child=7, **SAVING), MANUAL),
-    "BGSAVE, for which a replica waits": (reading(230, replica(age=1), child=7, **SAVING), MANUAL),
-    "a standby": (reading(230, replica("standby"), child=7, save="60 1", **SAVING), STANDBY),
-    "a standby shares a fork": (reading(230, replica(), replica("standby"), child=7, **SAVING), STANDBY),
-    "the buffer has room": (reading(200, replica(buffered_mib=19), **BEYOND_BACKLOG), None),
-    "the buffer is half full": (reading(200, replica(buffered_mib=20), **BEYOND_BACKLOG), Pressure(Cause.FULL_SYNC)),
-    "the backlog holds it": (reading(200, replica(buffered_mib=20)), None),
-    "the container is full": (reading(230, replica(buffered_mib=12), **BEYOND_BACKLOG), Pressure(Cause.FULL_SYNC)),
-    "a standby's is half full": (reading(200, replica("standby", 20), **BEYOND_BACKLOG), None),
-    "a standby's is nearly full": (
-        reading(200, replica("standby", 35), **BEYOND_BACKLOG),
-        replace(STANDBY, cause=Cause.FULL_SYNC),
-    ),
-    "a replica in sync is lost": (reading(230, replica(buffered_mib=37, cmd="replconf"), **BEYOND_BACKLOG), None),
-    "the volume is slow": (reading(230, mem_aof_buffer=20 * MIB), Pressure(Cause.AOF_BUFFER)),
-    "the AOF buffer has room": (reading(200, mem_aof_buffer=20 * MIB), None),
-    "the source is as full": (reading(230, used_memory=181 * MIB, **FOLLOWING), None),
-    "a full sync replaces it": (reading(230, used_memory=190 * MIB, master_sync_in_progress=1, **FOLLOWING), None),
-    "the source has yet to evict": (reading(210, used_memory=190 * MIB, **FOLLOWING), None),
-    "the source is larger": (reading(230, used_memory=190 * MIB, **FOLLOWING), Pressure(Cause.SOURCE)),
+def saving(*replicas: Replica) -> Reading:
+    return reading(230, *replicas, save="60 1", rdb_bgsave_in_progress=1, rdb_changes_since_last_save=9)
+
+
+def buffering(used_mib: int, one: Replica) -> Reading:
+    return reading(used_mib, one, mem_clients_slaves=MIB)
+
+
+IN_SYNC = replace(replica(command="replconf"), client_id=99, host="10.0.0.99")
+REWRITE = reading(230, aof_rewrite_in_progress=1)
+ON_REPLICA = replace(reading(230, role="slave", aof_rewrite_in_progress=1), primary=Primary(replicas=(IN_SYNC,)))
+FIRST_AOF = replace(ON_REPLICA, volume=Volume(lacks_aof=True))
+FAILED_AOF = {"aof_enabled": "1", "aof_last_bgrewrite_status": "err", "aof_current_size": str(900 * MIB)}
+SOURCE = {"master_host": "127.0.0.1", "master_port": "40000"}
+ESSENTIAL = {
+    "the only replica": saving(replica()),
+    "the other replica is behind": saving(replica(), replace(IN_SYNC, buffered=9 * MIB)),
+    "only a standby is in sync": saving(replica(), replace(IN_SYNC, user="standby")),
+    "the first AOF of the only replica": FIRST_AOF,
+    "the volume fills up": replace(REWRITE, info={**REWRITE.info, **FAILED_AOF}, volume=Volume(1000 * MIB)),
+    "an overdue snapshot": replace(saving(), unsaved_s=700),
+}
+OPTIONAL = {
+    "a second replica": saving(replica(), IN_SYNC),
+    "a standby": saving(replica("standby")),
+    "a backup": saving(replica("_backup", command="sync")),
+    "a snapshot": replace(saving(), unsaved_s=70),
+    "a rewrite": replace(REWRITE, info={**REWRITE.info, **FAILED_AOF}, volume=Volume(9000 * MIB)),
+    "a replica's rewrite": ON_REPLICA,
+    "the first AOF of a second replica": replace(FIRST_AOF, primary=Primary(replicas=(IN_SYNC, IN_SYNC))),
+    "a slot migration": reading(230),
 }
 
 
-@pytest.mark.parametrize("case", PRESSURES)
-def test_what_writes_wait_for(case: str) -> None:
-    observed, expected = PRESSURES[case]
-    assert find_pressure(observed) == expected
+class Forker:
+    """A member whose child needs `fork_s`, uses up the memory at once, and starts again until it has finished."""
+
+    def __init__(self, template: Reading, fork_s: float, start: float = 1, freezes_s: float = 1e9) -> None:
+        self.template, self.fork_s, self.start, self.freezes_s = template, fork_s, start, freezes_s
+        self.state, self.last, self.pid, self.finished = State(), reading(190), 1, False
+
+    def check(self, now: float, pause_calls: int) -> float:
+        """Return the seconds for which the member pauses writes."""
+        age_s = now - self.start
+        self.finished = min(age_s, self.freezes_s) >= self.fork_s
+        current = reading(190)
+        if age_s >= 0 and not self.finished:
+            done = int(1e6 * max(0, int(min(age_s, self.freezes_s) - 1)) / self.fork_s)
+            progress = {"current_save_keys_processed": str(done), "current_save_keys_total": "1000000"}
+            usage = replace(self.template.usage, child=self.pid)
+            current = replace(self.template, usage=usage, info={**self.template.info, **progress})
+        current = replace(current, at=now, primary=replace(current.primary, pause_calls=pause_calls))
+        self.state = observe(self.state, self.last, current)
+        action = decide(current, self.state)
+        self.state, self.last = replace(self.state, is_pausing=isinstance(action, Pause)), current
+        if isinstance(action, End):
+            self.pid, self.start = self.pid + 1, now + 0.5
+        return action.seconds if isinstance(action, Pause) else 0
 
 
-def test_only_the_own_redundancy_gets_a_whole_attempt_without_writes() -> None:
-    assert find_pressure(reading(200, replica(), child=7, **SAVING), retrying=True) == OWN_CHILD
-    assert find_pressure(reading(200, replica("standby"), child=7, **SAVING), retrying=True) is None
+def simulate(*members: Forker, seconds: int = 20) -> tuple[float, float]:
+    """Return the longest pause, and the most seconds of pauses in any minute."""
+    calls, timeline = 0, ""
+    for tick in range(int(seconds / TICK_S)):
+        pausing = sum(member.check(tick * TICK_S, calls) > 0 for member in members)
+        calls += pausing
+        timeline += "x" if pausing else " "
+    worst_minute = max(timeline.count("x", tick, tick + int(60 / TICK_S)) for tick in range(len(timeline)))
+    return max(map(len, timeline.split()), default=0) * TICK_S, worst_minute * TICK_S
 
 
-def test_guest_is_not_ended_for_a_wait_that_it_did_not_cause(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a failover, a standby's fork starts while writes wait for a replica that is still loading."""
-    for name in ("WritePause", "KeptConnection", "PodEvents", "AppliedConfig", "FragmentationCap"):
-        monkeypatch.setattr(guard, name, Mock())
-    monkeypatch.setattr(clients, "bound_buffers", Mock(return_value=()))
-    checker, loading = guard.MemoryGuard(Mock()), replica(buffered_mib=20)
-    checker._act(reading(200, loading, **BEYOND_BACKLOG), retrying=False)
-    since = checker._since
-    checker._act(reading(200, loading, replica("standby"), child=7, **SAVING, **BEYOND_BACKLOG), retrying=False)
-    assert (checker._waiting, checker._since) == (Pressure(Cause.FULL_SYNC), since)
+@pytest.mark.parametrize("case", [*ESSENTIAL, *OPTIONAL])
+def test_only_essential_work_gets_a_long_pause(case: str) -> None:
+    member = Forker((ESSENTIAL | OPTIONAL)[case], fork_s=12)
+    longest_s, _ = simulate(member, seconds=14)
+    assert (member.finished, longest_s > 2) == (case in ESSENTIAL, case in ESSENTIAL)
 
 
-def test_guest_is_not_held_responsible_for_the_usage_before_its_fork() -> None:
-    assert find_pressure(reading(230, replica("standby"), child=7, **SAVING), 228 * MIB) is None
-    assert find_pressure(reading(235, replica("standby"), child=7, **SAVING), 228 * MIB) == STANDBY
+def test_optional_work_finishes_within_brief_pauses() -> None:
+    member = Forker(OPTIONAL["a second replica"], fork_s=4)
+    assert simulate(member, seconds=6)[0] < 2
+    assert member.finished
+
+
+def test_members_share_the_bounds_and_slow_work_gets_no_long_pause() -> None:
+    members = Forker(saving(replica()), 100), Forker(ON_REPLICA, 100, start=2.2), Forker(ON_REPLICA, 9, start=30)
+    longest_s, worst_minute_s = simulate(*members, seconds=80)
+    assert 1 < longest_s < 2
+    assert worst_minute_s < 6
+
+
+def test_long_pause_ends_when_the_sync_stops_advancing() -> None:
+    assert 2 < simulate(Forker(saving(replica()), fork_s=6, freezes_s=5))[0] < 7
+
+
+def test_sync_that_writes_have_outrun_is_protected_from_its_start() -> None:
+    member = Forker(replace(saving(replica()), usage=Usage(LIMIT, 190 * MIB)), fork_s=5)
+    member.state = State(was_outrun=True)
+    assert simulate(member)[0] > 4
+    assert not member.state.was_outrun
+
+
+def test_child_with_room_is_left_alone_also_after_a_resize() -> None:
+    member = Forker(replace(REWRITE, usage=Usage(2 * LIMIT, 230 * MIB)), fork_s=12)
+    assert (simulate(member), member.finished) == ((0, 0), True)
+
+
+CAUSES = {
+    "the buffer has room": (buffering(200, replica(buffered_mib=19)), None),
+    "the buffer is half full": (buffering(200, replica(buffered_mib=20)), Cause.FULL_SYNC),
+    "its replica is silent": (buffering(200, replace(replica(buffered_mib=20), idle_s=9)), None),
+    "the backlog holds it": (reading(200, replica(buffered_mib=20)), None),
+    "the container is full": (buffering(230, replica(buffered_mib=12)), Cause.FULL_SYNC),
+    "a standby's is half full": (buffering(200, replica("standby", 20)), None),
+    "a standby's is nearly full": (buffering(200, replica("standby", 35)), Cause.FULL_SYNC),
+    "a replica in sync is lost": (buffering(230, replace(IN_SYNC, buffered=37 * MIB)), None),
+    "the volume is slow": (reading(230, mem_aof_buffer=20 * MIB), Cause.AOF_BUFFER),
+    "the AOF buffer has room": (reading(200, mem_aof_buffer=20 * MIB), None),
+    "the source is as full": (reading(230, used_memory=181 * MIB, **SOURCE), None),
+    "a full sync replaces it": (reading(230, used_memory=190 * MIB, master_sync_in_progress=1, **SOURCE), None),
+    "the source has yet to evict": (reading(210, used_memory=190 * MIB, **SOURCE), None),
+    "the source is larger": (reading(230, used_memory=190 * MIB, **SOURCE), Cause.SOURCE),
+}
+
+
+@pytest.mark.parametrize("case", CAUSES)
+def test_what_writes_wait_for_without_a_child(case: str) -> None:
+    observed, cause = CAUSES[case]
+    assert decide(observed, State()) == (Pause(cause, ANY) if cause else Run())
+
+
+def test_rewrite_is_retried_once_a_minute_before_the_volume_is_full() -> None:
+    filling = replace(reading(190, **FAILED_AOF), volume=Volume(1000 * MIB))
+    assert decide(filling, State(forked_at=-61)) == Rewrite()
+    assert decide(filling, State(forked_at=-30)) == Run()
+    assert decide(replace(filling, volume=Volume(9000 * MIB)), State()) == Run()
+
+
+def test_failing_replica_backs_off_without_holding_up_another() -> None:
+    backoff, delays, sick = Backoff(), list[int](), replica()
+    for attempt in range(8):
+        sick = replace(sick, client_id=attempt)
+        backoff = plan_backoff(reading(190, sick, IN_SYNC), backoff)
+        delays.append(backoff.delay_s)
+    assert delays == [0, 0, 3, 7, 15, 31, 63, 63]
+    assert plan_backoff(reading(190, sick), backoff).delay_s == 15, "it is the only replica"
+    assert plan_backoff(reading(190, replace(sick, command="replconf")), backoff) == Backoff()
+    assert plan_backoff(replace(reading(190), at=31), plan_backoff(reading(190), backoff)) == Backoff()
+
+    new = replace(replica(), client_id=50, host="10.0.0.2")
+    both = plan_backoff(reading(190, sick, new, slave0="state=wait_bgsave", slave1="state=wait_bgsave"), backoff)
+    assert (both.delay_s, both.deferred) == (1, (sick,))
+    assert plan_backoff(reading(190, new), both).failed == ()
+    loading = reading(190, sick, new, slave0="state=online", slave1="state=wait_bgsave")
+    assert plan_backoff(loading, backoff).deferred == ()
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
@@ -112,14 +209,13 @@ def test_peer_that_reads_nothing_is_named_as_the_server_names_it(host: str) -> N
 class Server:
     """A primary whose pages the test chooses. It evicts down to `maxmemory` at once, if its policy allows that."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.applied, self._clock = AppliedConfig(folder / "run"), Mock(return_value=1.0)
+    def __init__(self, folder: Path) -> None:
+        self.applied, self._now = AppliedConfig(folder / "run"), 1.0
         for directory in (self.applied.run, self.applied.kept):
             directory.mkdir()
         self.applied.write_live(f"maxmemory {MAXMEMORY}\n")
         self.history, self.data, self.policy = [MAXMEMORY], MAXMEMORY, "allkeys-lru"
         self.cap = fragmentation.FragmentationCap(self.applied)
-        monkeypatch.setattr(fragmentation, "time", Mock(monotonic=self._clock))
 
     @property
     def maxmemory(self) -> int:
@@ -127,7 +223,7 @@ class Server:
 
     def run(self, seconds: float, *, pages_mib: int, lua_mib: int = 0, other_mib: int = 10) -> None:
         for _ in range(round(seconds * 10)):
-            self._clock.return_value += 0.1
+            self._now += 0.1
             self.data = min(self.data, self.maxmemory) if self.policy == "allkeys-lru" else self.data
             observed = reading(
                 pages_mib + lua_mib + other_mib,
@@ -138,13 +234,13 @@ class Server:
                 allocator_allocated=self.data + lua_mib * MIB,
                 allocator_active=(pages_mib + lua_mib) * MIB,
             )
-            self.cap.adjust(link := Mock(), observed)
+            self.cap.adjust(link := Mock(), replace(observed, at=self._now))
             self.history += [call.args[0][-1] for call in link.execute.call_args_list if call.args[0][0] == "CONFIG"]
 
 
 @pytest.fixture
-def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Server:
-    return Server(tmp_path, monkeypatch)
+def server(tmp_path: Path) -> Server:
+    return Server(tmp_path)
 
 
 def test_eviction_takes_small_steps_does_not_feed_itself_and_ends_with_the_fragmentation(server: Server) -> None:

@@ -21,26 +21,54 @@ _ESTABLISHED, _PROBE_TIMER, _TICKS_PER_S = "01", "04", 100
 
 def bound_buffers(link: ServerConnection, reading: Reading, last: Reading) -> Iterator[str]:
     """Update the loan, disconnect clients that do not read, and yield the causes of the disconnections since `last`."""
-    usage, memory, budget, step = reading.usage, reading.memory, reading.budget, reading.budget.reserve // 4
-    taken = memory.used * (2 if usage.child else 1) + reading.fragmented + reading["used_memory_vm_total"]
-    spare = (min(memory.limit or usage.limit, budget.maxmemory) - taken - usage.sockets) // step * step
+    _update_loan(link, reading)
+    for counter, cause in _DISCONNECTIONS.items():
+        if reading[counter] > last[counter]:
+            yield cause
+    if _disconnect_blocked_readers(link, reading):
+        yield "they had stopped reading, and their socket buffers were using up the memory limit"
+
+
+def _update_loan(link: ServerConnection, reading: Reading) -> None:
+    usage = reading.usage
+    copies = 2 if usage.child else 1
+    taken = copies * reading.memory.used + reading.fragmented + reading["used_memory_vm_total"] + usage.sockets
+    available = min(reading.memory.limit or usage.limit, reading.budget.maxmemory)
+    step = reading.budget.reserve // 4
+    spare = (available - taken) // step * step
     config = with_loan(without_loan(reading.config), spare, has_aof=bool(reading["aof_enabled"]))
     if config != reading.config:
         link.execute(("CONFIG", "SET", *(word for name in LOAN_DIRECTIVES for word in (name, config[name]))))
-    yield from (cause for field, cause in _DISCONNECTIONS.items() if reading[field] > last[field])
+
+
+def _disconnect_blocked_readers(link: ServerConnection, reading: Reading) -> bool:
+    """Disconnect the clients that do not read if sockets take too much memory, and return whether there were any."""
+    budget = reading.budget
     # The kernel keeps a socket's buffer for minutes after the disconnection, so sockets get no loan.
-    is_urgent = usage.used >= budget.throttle_at
-    if usage.sockets >= (step if is_urgent else budget.client_buffers):
-        unread = dict(unread_bytes(0 if is_urgent else _TICKS_PER_S))
-        kills = [("CLIENT", "KILL", "TYPE", kind, "ADDR", peer) for peer in unread for kind in ("pubsub", "normal")]
-        if sum(unread.values()) > step // 2 and 1 in link.execute(*kills):
-            yield "they had stopped reading, and their socket buffers were using up the memory limit"
+    tolerated = budget.reserve // 4 if reading.is_near_limit else budget.client_buffers
+    if reading.usage.sockets < tolerated:
+        return False
+    unread = dict(unread_bytes(0 if reading.is_near_limit else _TICKS_PER_S))
+    if sum(unread.values()) <= budget.reserve // 8:
+        return False
+    kills = [("CLIENT", "KILL", "TYPE", kind, "ADDR", peer) for peer in unread for kind in ("pubsub", "normal")]
+    return 1 in link.execute(*kills)
 
 
 def unread_bytes(min_probe_ticks: int) -> Iterator[tuple[str, int]]:
     """Yield the Pod's TCP peers whose window is closed, with the bytes that wait. The time between probes doubles."""
     for table in Path("/proc/net").glob("tcp*"):
-        for _, _, peer, state, queues, timer, *_ in map(str.split, table.read_text().splitlines()[1:]):
-            if (state, timer[:2]) == (_ESTABLISHED, _PROBE_TIMER) and int(timer[3:], 16) >= min_probe_ticks:
-                host = ip_address(array("I", [int(word, 16) for word in re.findall(".{8}", peer)]).tobytes())
-                yield str(Address(str(host), int(peer[-4:], 16))), int(queues[:8], 16)
+        for row in table.read_text().splitlines()[1:]:
+            peer, state, queues, timer = row.split()[2:6]
+            timer_kind, ticks = timer.split(":")
+            is_window_closed = state == _ESTABLISHED and timer_kind == _PROBE_TIMER
+            if is_window_closed and int(ticks, 16) >= min_probe_ticks:
+                send_queue = queues.partition(":")[0]
+                yield str(_parse_address(peer)), int(send_queue, 16)
+
+
+def _parse_address(text: str) -> Address:
+    """Parse an address of `/proc/net/tcp`, which consists of 32-bit words in the machine's byte order."""
+    host, port = text.split(":")
+    words = array("I", [int(word, 16) for word in re.findall(".{8}", host)])
+    return Address(str(ip_address(words.tobytes())), int(port, 16))

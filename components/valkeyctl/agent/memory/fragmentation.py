@@ -1,11 +1,9 @@
 """A temporary reduction of `maxmemory` for a primary whose memory is too fragmented to fit its limit (ADR 0030)."""
 
-import time
-
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.memory.reading import Reading
 from valkeyctl.agent.server.client import ServerConnection
-from valkeyctl.dataplane.memory_budget import MAXMEMORY
+from valkeyctl.dataplane.memory_budget import MAXMEMORY, MemoryBudget
 from valkeyctl.dataplane.settings import read_directives
 
 CONFIRM_S = 0.25
@@ -22,42 +20,75 @@ class FragmentationCap:
 
     def __init__(self, applied: AppliedConfig) -> None:
         self._applied = applied
-        self.cap = self._target = applied.maxmemory_cap or 0
+        self.cap = applied.maxmemory_cap or 0
         """The lowered `maxmemory` in bytes, or 0."""
-        self._level, self._since = 0, 0.0  # The usage and the time at the start of the current measurement.
+        self._target = self.cap
+        self._measured_usage = 0
+        self._measuring_since: float | None = None
 
     def adjust(self, link: ServerConnection, reading: Reading) -> bool:
         """Change `maxmemory` if needed, and return whether writes must wait. Only for a server without a child."""
-        budget, memory, now = reading.budget, reading.memory, time.monotonic()
-        buffers = reading["used_memory"] - memory.used
-        used, pages = reading.usage.used - reading.usage.sockets - buffers, reading["allocator_active"] - buffers
-        is_near_limit, is_fragmented = used > budget.throttle_at, reading.fragmented > budget.reserve // 4
-        if not is_near_limit and not self.cap:
-            self._since = self._target = self._level = 0
+        budget = reading.budget
+        used = _used_without_buffers(reading)
+        if used <= budget.throttle_at and not self.cap:
+            self._target = 0
+            self._measured_usage = 0
+            self._measuring_since = None
             return False
-        configured = int(self._applied.fit(read_directives(self._applied.live), capped=False).get(MAXMEMORY, "0"))
+        settings = self._applied.fit(read_directives(self._applied.live), capped=False)
+        configured = int(settings.get(MAXMEMORY, "0"))
+        self._measure(link, reading, configured)
+        self._approach_target(link, reading, configured)
+        growth = used - max(self._measured_usage, budget.throttle_at)
+        return _is_fragmented(reading) and growth > budget.reserve // 6
 
-        def allowed(size: int) -> int:
-            """Return the `maxmemory` for this many bytes of pages. It falls over half of the reserve."""
-            excess = min(max(2 * (size - budget.throttle_at) / budget.reserve + 0.5, 0), 1)
-            return int(configured * (1 - (1 - REMAINING) * excess))
+    def _measure(self, link: ServerConnection, reading: Reading, configured: int) -> None:
+        """Release unused memory, and lower the target if the server is still near its limit after `CONFIRM_S`."""
+        used = _used_without_buffers(reading)
+        if used > reading.budget.throttle_at:
+            if self._measuring_since is None:
+                # The server keeps the garbage of scripts until more scripts run, and freed pages for ten seconds.
+                link.execute(("EVAL_RO", "collectgarbage()", 0), ("MEMORY", "PURGE"))
+                self._measuring_since = reading.at
+            if reading.at - self._measuring_since < CONFIRM_S:
+                return
+            if _is_fragmented(reading):
+                allowed = _maxmemory_for(reading.memory.used + reading.fragmented, configured, reading.budget)
+                self._target = min(self._target or configured, allowed)
+        self._measured_usage = used
+        self._measuring_since = None
 
-        if not is_near_limit or (self._since and now - self._since >= CONFIRM_S):
-            self._level, self._since = used, 0.0
-            if is_near_limit and is_fragmented:
-                self._target = min(self._target or configured, allowed(memory.used + reading.fragmented))
-        elif not self._since:
-            # The server keeps the garbage of scripts until more scripts run, and freed pages for ten seconds.
-            link.execute(("EVAL_RO", "collectgarbage()", 0), ("MEMORY", "PURGE"))
-            self._since = now
-        # A replica ignores `maxmemory`. The figures may be outdated now, so they can only raise the target.
-        target = self._target if self._target and reading.info["role"] == "master" else configured
-        self._target = max(target, allowed(pages))
+    def _approach_target(self, link: ServerConnection, reading: Reading, configured: int) -> None:
+        memory = reading.memory
+        if not self._target or not reading.is_primary:  # A replica ignores `maxmemory`.
+            self._target = configured
+        # The allocator's figures may be outdated now, so they can only raise the target.
+        pages = reading["allocator_active"] - _buffers(reading)
+        self._target = max(self._target, _maxmemory_for(pages, configured, reading.budget))
         # Below the data that the policy cannot evict, the server would only refuse writes for longer.
-        floor = min(memory.used - memory.evictable, memory.limit)
-        maxmemory = min(max(self._target, floor, min(memory.used, memory.limit) - int(STEP * configured)), configured)
+        unevictable = min(memory.used - memory.evictable, memory.limit)
+        one_step_lower = min(memory.used, memory.limit) - int(STEP * configured)
+        maxmemory = min(max(self._target, unevictable, one_step_lower), configured)
         if maxmemory != (self.cap or configured):
             self.cap = maxmemory if maxmemory < configured else 0
             self._applied.write_maxmemory_cap(self.cap)
             link.execute(("CONFIG", "SET", MAXMEMORY, maxmemory))
-        return is_fragmented and used - max(self._level, budget.throttle_at) > budget.reserve // 6
+
+
+def _maxmemory_for(pages: int, configured: int, budget: MemoryBudget) -> int:
+    """Return the `maxmemory` for this many bytes of pages. It falls over half of the reserve."""
+    excess = 2 * (pages - budget.throttle_at) / budget.reserve + 0.5
+    reduction = (1 - REMAINING) * min(max(excess, 0), 1)
+    return int(configured * (1 - reduction))
+
+
+def _buffers(reading: Reading) -> int:
+    return reading["used_memory"] - reading.memory.used
+
+
+def _used_without_buffers(reading: Reading) -> int:
+    return reading.usage.used - reading.usage.sockets - _buffers(reading)
+
+
+def _is_fragmented(reading: Reading) -> bool:
+    return reading.fragmented > reading.budget.reserve // 4

@@ -124,7 +124,7 @@ class _Preparation:
             return server.has_aof
         self._deadline.record(member, Milestone.AOF_REWRITTEN, server.saved_keys)
         if server.aof_failed and not server.aof_busy:
-            raise self._rewrite_failed(member, "the server's log has the reason")
+            raise self._rewrite_failed(member, "the log of the server or its agent has the reason")
         return server.aof_busy
 
     def _start_rewrite(self, member: Member, endpoints: Mapping[Member, Endpoint]) -> None:

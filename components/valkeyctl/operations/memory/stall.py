@@ -84,7 +84,8 @@ def describe_stall(loads: Mapping[Member, WriteLoad], limits: Mapping[Member, in
     needed = max(loads[one].sufficient_limit for _, one in long)
     return (
         f"a full sync from {member} would stall its writes for about {stall_s:.0f} s, at "
-        f"{format_bytes(load.memory.data)} and {load.writes_per_s:,.0f} writes a second. To avoid that, set "
+        f"{format_bytes(load.memory.data)} and {load.writes_per_s:,.0f} writes a second, or fail if they may not wait "
+        "that long, as while another replica is in sync. To avoid that, set "
         f"`resources.limits.memory` to {format_limit(needed)} and `config.maxmemory` to {load.memory.limit // MIB}mb"
     )
 

@@ -1,0 +1,144 @@
+"""The state of the memory guard between two readings: the shard's recent pauses and the fork's progress. Pure."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+
+from valkeyctl.agent.memory.reading import Reading
+from valkeyctl.dataplane.memory_budget import MIB
+
+WINDOW_S = 60.0
+"""Seconds for which a pause counts against the bounds after it has ended."""
+GAP_S = 0.2
+"""Seconds for which writes must run to separate two pauses. The server may end a pause 0.1 s late."""
+POLL_S = 1.5
+"""The longest time between two readings of a responsive server, in seconds."""
+PROGRESS_S = 3.0
+"""Seconds within which a working child shows progress. It reports once a second, and the server reads that as often."""
+SOCKET_BYTES = 4 * MIB
+"""The part of an RDB that socket buffers accept at once, however slow the receiver is."""
+
+
+@dataclass(frozen=True)
+class Span:
+    """A period in which the shard's writes waited, in monotonic time."""
+
+    start: float
+    end: float
+
+
+@dataclass(frozen=True)
+class Fork:
+    """The server's child process.
+
+    Attributes:
+        used_before: The container's usage before the fork, in bytes.
+        written: The bytes of its output.
+        keys_share: The share of the keys that it has reported as written.
+        advanced_at: The time at which one of those two last grew.
+    """
+
+    pid: int
+    started_at: float
+    advanced_at: float
+    used_before: int
+    written: int = 0
+    keys_share: float = 0.0
+
+    def remaining_s(self, reading: Reading) -> float:
+        """Estimate the seconds until the child ends, or return infinity if it shows no progress.
+
+        The output is current, but understates the progress if it is compressed. The share of keys is exact, but late.
+        """
+        age_s = reading.at - self.started_at
+        if reading.at - self.advanced_at > PROGRESS_S:
+            return math.inf
+        by_bytes = _extrapolate((self.written - SOCKET_BYTES) / max(1, reading.memory.data), age_s)
+        by_keys = _extrapolate(self.keys_share, max(1.0, age_s - 1.0))
+        return min(by_bytes, by_keys)
+
+
+def _extrapolate(share: float, elapsed_s: float) -> float:
+    if share <= 0:
+        return math.inf
+    return max(0.0, elapsed_s / share - elapsed_s)
+
+
+@dataclass(frozen=True)
+class State:
+    """The history that the rules need. A restarted agent begins with the defaults.
+
+    Attributes:
+        pauses: The pauses of the last `WINDOW_S` by any member of the shard, oldest first.
+        fork: The running child, if there is one.
+        forked_at: The last time at which the server had a child, or was sent the command to start one.
+        is_pausing: The last action was a pause.
+        was_outrun: The previous child used up the reserve, so the last resort ended it.
+    """
+
+    pauses: tuple[Span, ...] = ()
+    fork: Fork | None = None
+    forked_at: float = -math.inf
+    is_pausing: bool = False
+    was_outrun: bool = False
+
+    @property
+    def paused_s(self) -> float:
+        """Return the total length of `pauses`."""
+        return sum(span.end - span.start for span in self.pauses)
+
+    def current_pause_s(self, now: float) -> float:
+        """Return the seconds since the start of the pause that another one would prolong, or 0 if there is none."""
+        if self.pauses and now - self.pauses[-1].end < GAP_S:
+            return now - self.pauses[-1].start
+        return 0.0
+
+
+def observe(state: State, previous: Reading, reading: Reading) -> State:
+    """Return the state after `reading`, which follows `previous`."""
+    has_finished = state.fork is not None and state.fork.pid not in (reading.usage.child, reading.usage.ended_child)
+    return replace(
+        state,
+        pauses=_track_pauses(state, previous, reading),
+        fork=_track_fork(state.fork, previous, reading),
+        forked_at=reading.at if reading.usage.child else state.forked_at,
+        was_outrun=state.was_outrun and not has_finished,
+    )
+
+
+def _track_pauses(state: State, previous: Reading, reading: Reading) -> tuple[Span, ...]:
+    """Add the time since `previous` if writes waited. Every agent renews its pause, which the primary counts."""
+    pauses = [span for span in state.pauses if reading.at - span.end < WINDOW_S]
+    calls = (previous.primary.pause_calls, reading.primary.pause_calls)
+    was_renewed = None not in calls and calls[0] != calls[1]
+    if state.is_pausing or was_renewed:
+        start = max(previous.at, reading.at - POLL_S)
+        if pauses and (start - pauses[-1].end < GAP_S or pauses[-1].end == previous.at):
+            start = pauses.pop().start
+        pauses.append(Span(start, reading.at))
+    return tuple(pauses)
+
+
+def _track_fork(fork: Fork | None, previous: Reading, reading: Reading) -> Fork | None:
+    usage = reading.usage
+    if usage.child in (0, usage.ended_child):
+        return None
+    if fork is None or fork.pid != usage.child:
+        used_before = min(usage.used, fork.used_before if fork else previous.usage.used)
+        return Fork(usage.child, reading.at, reading.at, used_before)
+    written = reading.volume.written or fork.written + _rdb_bytes_sent(previous, reading)
+    keys_share = reading["current_save_keys_processed"] / max(1, reading["current_save_keys_total"])
+    has_advanced = written > fork.written or keys_share > fork.keys_share
+    advanced_at = reading.at if has_advanced else fork.advanced_at
+    return replace(fork, written=written, keys_share=keys_share, advanced_at=advanced_at)
+
+
+def _rdb_bytes_sent(previous: Reading, reading: Reading) -> int:
+    """Return the bytes of the RDB that each syncing replica was sent between the readings."""
+    if not reading.syncing:
+        return 0
+    total = reading["total_net_repl_output_bytes"] - previous["total_net_repl_output_bytes"]
+    stream = reading["master_repl_offset"] - previous["master_repl_offset"]
+    followers = sum(not replica.is_syncing for replica in reading.replicas)
+    return (total - followers * stream) // len(reading.syncing)

@@ -1,0 +1,158 @@
+"""A healthy primary does not wait for a sick replica: real agents and servers under load, with real cgroup limits."""
+
+from __future__ import annotations
+
+import io
+import re
+import time
+from collections.abc import Generator, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.agent import cluster
+from tests.agent.group_pods import FIRST, SECOND
+from tests.agent.limited_memory import Waits, connect, fill, limited_memory, stats, writing
+from tests.agent.pods import Pods, eventually
+from tests.agent.topologies import MANUAL, formed_group
+from tests.dataplane.cluster_helpers import spec_of
+from tests.dataplane.servers import PORT
+from tests.integration.backup.instances import loaded
+from tests.passwords import SYSTEM_PASSWORDS
+from valkeyctl.agent.server.client import connect_authenticated
+from valkeyctl.backup.create import BackupRun
+from valkeyctl.backup.manifest import Creator
+from valkeyctl.backup.report import Reporter
+from valkeyctl.backup.sources import Servers
+from valkeyctl.backup.storage import DirectoryStorage
+from valkeyctl.dataplane.auth.acl import BACKUP, REPLICATION
+from valkeyctl.dataplane.connection.client import Credentials
+
+FULL = 220_000
+"""More keys than fit into any `maxmemory` of these tests."""
+TIMEOUT_S = 120
+
+
+@contextmanager
+def shard(version: str, replicas: int, **config: str) -> Generator[Pods]:
+    """Yield a cluster of one shard, and assert afterward that no server has restarted."""
+    with limited_memory(**config), Pods(spec_of(1, replicas), version) as pods:
+        cluster.form(pods)
+        run_ids = {member: cluster.run_id(pods, member) for member in pods.pods}
+        yield pods
+        assert run_ids == {member: cluster.run_id(pods, member) for member in pods.pods}
+
+
+def assert_only_brief_pauses(pods: Pods, waits: Waits) -> None:
+    assert max(waits.seconds) < 2
+    assert sum(map(float, re.findall(r"resuming writes after (\S+) s", pods.logs()))) < 6
+
+
+def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: str) -> None:
+    with shard(version, replicas=1) as pods:
+        primary, password = pods.pods[FIRST], SYSTEM_PASSWORDS[REPLICATION].encode()
+        fill(pods, 100_000)
+
+        def sync(bytes_per_s: float) -> float:
+            """Act as a second replica until the transfer ends, and return the seconds until it began."""
+            with connect_authenticated(primary.address, PORT, [password], 60, user=REPLICATION) as replica:
+                replica.execute(("REPLCONF", "capa", "eof", "version", stats(pods)["valkey_version"]))
+                replica.send(("PSYNC", "?", "-1"))
+                started = time.monotonic()
+                eventually(lambda: replica.stream.recv(64).strip(), pods)
+                delay_s = time.monotonic() - started
+                with suppress(ConnectionResetError):
+                    while bytes_per_s and (received := len(replica.stream.recv(1 << 16))):
+                        assert time.monotonic() - started < TIMEOUT_S
+                        time.sleep(received / bytes_per_s)
+            return delay_s
+
+        with writing(pods, 6000, keys=100_000) as waits:
+            delays = [sync(1e6), sync(1e6), sync(0)]
+        assert_only_brief_pauses(pods, waits)
+        assert delays[2] >= 2
+        assert "2 in a row have failed" in primary.log()
+        assert "reverted a manual change" not in primary.log()
+        assert stats(pods, SECOND)["master_link_status"] == "up"
+
+
+def test_slow_aof_rewrite_of_a_replica_backs_off_while_writes_continue(version: str) -> None:
+    with shard(version, replicas=2, appendonly="yes", **{"auto-aof-rewrite-min-size": "230mb"}) as pods:
+        eventually(lambda: not stats(pods, SECOND)["aof_rewrite_in_progress"], pods)
+        fill(pods, FULL - 10_000)
+        pods.execute(SECOND, "CONFIG", "SET", "rdb-key-save-delay", 600)
+        server_log = pods.pods[SECOND].folder / "server.log"
+        with writing(pods, 6000, keys=FULL) as waits:
+            eventually(lambda: "will retry in 1 minutes" in server_log.read_text(), pods, TIMEOUT_S)
+        assert_only_brief_pauses(pods, waits)
+        assert "ended a fork" in pods.pods[SECOND].log()
+        assert list(pods.pods[SECOND].folder.glob("data/temp-rewriteaof-*")) == []
+
+
+class SlowStorage(DirectoryStorage):
+    """A directory that accepts 15 MB a second, as a distant bucket might."""
+
+    def write(self, path: str, chunks: Iterable[bytes]) -> None:
+        def paced() -> Iterator[bytes]:
+            for chunk in chunks:
+                time.sleep(len(chunk) / 15e6)
+                yield chunk
+
+        super().write(path, paced())
+
+
+def test_backup_of_a_full_and_busy_cache_finishes(version: str, tmp_path: Path) -> None:
+    storage = SlowStorage(tmp_path)
+    with shard(version, replicas=1) as pods:
+        fill(pods, FULL)
+        servers = Servers(pods.directory, lambda: Credentials(BACKUP, SYSTEM_PASSWORDS[BACKUP]))
+        backup = BackupRun(servers, storage, Reporter(io.StringIO()), Creator("test", "t"), "cluster", wait_s=60)
+        with writing(pods, 3500, keys=10 * FULL) as waits:
+            manifest = backup.run()
+        assert_only_brief_pauses(pods, waits)
+    assert manifest.shards[0].key_by_key
+    with loaded(version, storage, manifest, manifest.shards[0]) as client:
+        assert client.dbsize() == pytest.approx(manifest.keys, rel=0.1)
+
+
+@pytest.mark.parametrize("maxmemory", ["179mb", "217mb"])
+def test_only_replica_of_a_full_and_busy_cache_is_replaced_in_a_few_attempts(version: str, maxmemory: str) -> None:
+    with limited_memory(maxmemory=maxmemory), formed_group(version, MANUAL, replicas=1) as (pods, _):
+        pods.kill_pod(SECOND)
+        fill(pods, FULL)
+        before = stats(pods)
+
+        def is_done() -> bool:
+            time.sleep(0.2)
+            # At 85% of the limit, the preview warns that a sync may never finish.
+            backs_off = maxmemory == "217mb" and "3 in a row have failed" in pods.pods[FIRST].log()
+            return backs_off or stats(pods, SECOND)["master_link_status"] == "up"
+
+        with writing(pods, 5000, keys=10 * FULL) as waits:
+            pods.start_pod(SECOND, empty=True)
+            eventually(is_done, pods, TIMEOUT_S)
+        after = stats(pods)
+        assert after["run_id"] == before["run_id"]
+        assert after["sync_full"] - before["sync_full"] <= 6
+        assert max(waits.seconds) < 20
+
+
+def test_burst_of_messages_for_a_slow_node_evicts_no_key(version: str) -> None:
+    with shard(version, replicas=1) as pods:
+        fill(pods, 50_000)
+
+        def publish(_client: int) -> None:
+            with connect(pods) as server:
+                for _ in range(60):
+                    server.call(("PUBLISH", "news", bytes(100_000)))
+                    time.sleep(0.04)
+
+        pods.pods[SECOND].freeze_server()
+        with ThreadPoolExecutor(50) as pool:
+            list(pool.map(publish, range(50)))
+        pods.pods[SECOND].thaw_server()
+        assert stats(pods)["evicted_keys"] == 0
+        assert "total_cluster_links_buffer_limit_exceeded:0" not in str(pods.execute(FIRST, "CLUSTER", "INFO"))
+        eventually(lambda: cluster.ready(pods), pods)
