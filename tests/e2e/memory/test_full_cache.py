@@ -13,6 +13,7 @@ from tests.e2e.harness.full_cache import CLUSTER, MIN_KEYS, FullCache, deploy_fu
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.journeys.commands import status
+from valkeyctl.agent.memory.state import WINDOW_S
 from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
 
 TIMEOUT_S = 120
@@ -41,7 +42,7 @@ def test_full_sync_and_rolling_update_under_load(sandbox: Sandbox) -> None:
 
 
 def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
-    """Sentinel considers a server down after 2 s here, which is less than the time for which writes wait."""
+    """Sentinel considers a server down after 2 s here, which is less than several pauses in a row."""
     cache = deploy_full_cache(sandbox, "failover", persistence=VOLUMES)
     cache.resync_under_load()
     primary, replica = cache.roles()
@@ -72,6 +73,7 @@ def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
         )
         cache.command(primary, "CONFIG SET rdb-key-save-delay 0")
         for pod in (primary, replica):
+            time.sleep(WINDOW_S)  # The previous fork has used the shard's allowance for pauses.
             eventually(f"{pod} has rewritten its AOF", partial(rewritten, pod, base(pod)), timeout_s=TIMEOUT_S)
     assert (cache.roles()[0], flood.errors) == (primary, {})
     assert replica in cache.events("WritesThrottled")

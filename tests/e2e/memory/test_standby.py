@@ -113,5 +113,6 @@ def test_slow_standby_stalls_its_source_only_briefly(instances: Instances) -> No
     print(attempts, flood, stalled_s, conditions)  # noqa: T201 - `-rP` shows it
     assert (attempts > 2, flood.errors) == (True, {})
     assert flood.gap_s < MAX_GAP_S
-    assert 0 < stalled_s < 4
+    assert stalled_s < 12, "10% of each of two minutes"
+    assert "FullSyncDelayed" in conditions
     assert re.search(r"needs a memory limit of about \d+Mi", conditions)
