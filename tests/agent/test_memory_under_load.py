@@ -14,7 +14,7 @@ import pytest
 
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, SECOND
-from tests.agent.limited_memory import Waits, connect, fill, limited_memory, stats, writing
+from tests.agent.limited_memory import LIMIT, Waits, connect, fill, limited_memory, stats, writing
 from tests.agent.pods import Pods, eventually
 from tests.agent.topologies import MANUAL, formed_group
 from tests.dataplane.cluster_helpers import spec_of
@@ -29,6 +29,7 @@ from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth.acl import BACKUP, REPLICATION
 from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.memory_budget import MemoryBudget
 
 FULL = 220_000
 """More keys than fit into any `maxmemory` of these tests."""
@@ -136,7 +137,7 @@ def test_only_replica_of_a_full_and_busy_cache_is_replaced_in_a_few_attempts(ver
         after = stats(pods)
         assert after["run_id"] == before["run_id"]
         assert after["sync_full"] - before["sync_full"] <= 6
-        assert max(waits.seconds) < 20
+        assert max(waits.seconds) < MemoryBudget(LIMIT).longest_pause_s + 1
 
 
 def test_burst_of_messages_for_a_slow_node_evicts_no_key(version: str) -> None:

@@ -132,8 +132,8 @@ class MemoryBudget:
 
     @property
     def longest_pause_s(self) -> float:
-        """Return the seconds for which writes may wait for a fork that the data depends on: 64 s for each GiB."""
-        return max(18.0, self.limit / (16 * MIB))
+        """Return the seconds for which writes may wait for a fork that the data depends on: 100 s for each GiB."""
+        return max(40.0, 100 * self.limit / (1024 * MIB))
 
     def stream_credit(self, used: int) -> int:
         """Return what a standby may read from its source between two checks. It can hold each byte four times."""

@@ -159,7 +159,10 @@ def _growing_child(reading: Reading, state: State) -> Work | None:
     if reading.is_near_limit and has_grown:
         return Work(Cause.CHILD, is_essential, is_urgent=True)
     could_fill_limit = reading.usage.used > reading.usage.limit // 3
-    if is_essential and state.was_outrun and could_fill_limit:
+    is_protected_from_start = is_essential and state.was_outrun and could_fill_limit
+    # The usage dips in a pause, as buffers drain. Writes would take that memory back at once.
+    has_only_dipped = reading.usage.used >= reading.budget.throttle_at - reading.budget.reserve // 2
+    if is_protected_from_start or (state.is_pausing and has_grown and has_only_dipped):
         return Work(Cause.CHILD, is_essential, is_urgent=False)
     return None
 
