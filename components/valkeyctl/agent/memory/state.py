@@ -16,6 +16,8 @@ POLL_S = 1.5
 """The longest time between two readings of a responsive server, in seconds."""
 PROGRESS_S = 3.0
 """Seconds within which a working child shows progress. It reports once a second, and the server reads that as often."""
+REPORT_AGE_S = 1.5
+"""The assumed age of that report, in seconds. It errs toward letting a child finish."""
 SOCKET_BYTES = 4 * MIB
 """The part of an RDB that socket buffers accept at once, however slow the receiver is."""
 
@@ -55,14 +57,14 @@ class Fork:
         if reading.at - self.advanced_at > PROGRESS_S:
             return math.inf
         by_bytes = _extrapolate((self.written - SOCKET_BYTES) / max(1, reading.memory.data), age_s)
-        by_keys = _extrapolate(self.keys_share, max(1.0, age_s - 1.0))
-        return min(by_bytes, by_keys)
+        by_keys = _extrapolate(self.keys_share, max(1.0, age_s - REPORT_AGE_S))
+        return max(0.0, min(by_bytes, by_keys) - age_s)
 
 
 def _extrapolate(share: float, elapsed_s: float) -> float:
     if share <= 0:
         return math.inf
-    return max(0.0, elapsed_s / share - elapsed_s)
+    return elapsed_s / share
 
 
 @dataclass(frozen=True)
