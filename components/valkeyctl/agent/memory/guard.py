@@ -163,6 +163,9 @@ class MemoryGuard:
         """Report that a fork or a full sync was ended, with the limit that the whole of it would have needed."""
         counters.CHILDREN_ENDED.inc()
         fork = self._state.fork
+        if fork is not None:
+            done = f"{fork.written // MIB} MiB and {fork.keys_share:.0%} of the keys"
+            self._local.log.info(SOURCE, f"the child had written {done} in {reading.at - fork.started_at:.1f} s")
         progress = max(fork.keys_share, MIN_PROGRESS) if fork else 1.0
         buffered = max((replica.buffered for replica in reading.syncing), default=0)
         resident = reading.memory.resident - buffered

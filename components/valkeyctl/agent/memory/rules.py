@@ -23,6 +23,8 @@ RENEWED_S = THROTTLE_PAUSE_MS / 1000
 """The time after which a long pause expires unless the agent renews it."""
 BUFFER_PAUSE_SHARE, BUFFER_END_SHARE = 0.5, 0.8
 """The shares of its limit at which the buffer of a syncing replica delays writes, and at which it is urgent."""
+ESTIMATE_TOLERANCE = 1.25
+"""The factor by which an estimate may exceed the time left in a long pause, so that noise does not waste it."""
 OVERDUE_S = 600.0
 """Seconds by which a snapshot that `save` schedules may be late before it is essential."""
 
@@ -146,7 +148,9 @@ def _ends_within(seconds: float, work: Work, reading: Reading, state: State) -> 
     reports_progress = is_saving or reading["aof_rewrite_in_progress"]
     if fork is None or not reports_progress:
         return None
-    if fork.remaining_s(reading) <= seconds:
+    has_waited_long = work.is_essential and state.current_pause_s(reading.at) > PROGRESS_S
+    tolerance = ESTIMATE_TOLERANCE if has_waited_long else 1.0
+    if fork.remaining_s(reading) <= seconds * tolerance:
         return True
     return None if reading.at - fork.started_at < PROGRESS_S else False
 
