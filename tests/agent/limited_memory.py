@@ -137,5 +137,6 @@ def writing(pods: Pods, rate: int, keys: int) -> Generator[Waits]:
             yield waits
         finally:
             done.set()
+            pool.shutdown()
             print(waits, *(line for line in pods.logs().splitlines() if "memory:" in line), sep="\n")  # noqa: T201
         writer.result()

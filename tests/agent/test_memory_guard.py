@@ -212,7 +212,6 @@ def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backl
         time.sleep(3)
         assert "delaying writes" not in pods.pods[FIRST].log()
         write(32)
-        replica.stream.sendall(b"\n")  # The keepalive of a replica that is loading.
         pods.execute(FIRST, "SET", "large", "x" * 12 * MIB)
         eventually(lambda: info(pods)["paused_actions"] == "write", pods)
 

@@ -65,7 +65,7 @@ def changed_settings(desired: Mapping[str, str], actual: Mapping[str, str]) -> d
     Neither the memory guard's loan nor its backoff is a difference.
     """
     actual = without_loan(actual)
-    if actual.get(SYNC_DELAY) in map(str, SYNC_BACKOFF_S):
+    if actual.get(SYNC_DELAY, "") in map(str, SYNC_BACKOFF_S):
         actual[SYNC_DELAY] = "0"
     return {
         name: value

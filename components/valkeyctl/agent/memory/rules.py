@@ -142,7 +142,7 @@ def _ends_within(seconds: float, work: Work, reading: Reading, state: State) -> 
     """Return whether the work advances fast enough to end in time, or None if that is not known."""
     fork = state.fork
     is_saving = reading["rdb_bgsave_in_progress"]
-    if work.replicas and (fork is None or not is_saving):
+    if work.replicas and not is_saving:
         # The RDB has been sent. The only sign of a replica that loads it is a newline every second.
         return any(replica.idle_s <= PROGRESS_S for replica in work.replicas)
     reports_progress = is_saving or reading["aof_rewrite_in_progress"]
