@@ -229,6 +229,9 @@ def _pending_failover(state: StartupState) -> tuple[float, str] | None:
         # The Sentinels found no replica to promote and will retry at an unknown time, unless they reach this server
         # first. Start without accepting writes until they do.
         return 0.0, "the Sentinels have not failed over but may still do so"
+    if members_ahead(state):
+        # Outlast a split vote. A server that responds again would end the attempts to promote the newer copy.
+        until_s = max(until_s, state.timeouts.stuck_s)
     return until_s, "the Sentinels are about to fail over"
 
 
