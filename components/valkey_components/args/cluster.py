@@ -8,6 +8,7 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, PlainValidator
 
+from valkey_components.args.instance import DEFAULT_REPLICAS, ONE_REPLICA_RISK
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, MIN_SHARDS, Member
@@ -100,7 +101,9 @@ class ClusterSettings(InstanceSettings):
         default=False, description="Allows 1 or 2 shards, for development. Such a cluster cannot elect a new primary."
     )
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"a shard has 0 to {MAX_REPLICAS} replicas")]] = Field(
-        default=1, description=f"Number of replicas per primary, 0 to {MAX_REPLICAS}.", examples=[2]
+        default=DEFAULT_REPLICAS,
+        description=f"Number of replicas per primary, 0 to {MAX_REPLICAS}. {ONE_REPLICA_RISK}",
+        examples=[1],
     )
     slots: Mapping[_Shard, Annotated[str, PlainValidator(_slot_ranges)]] | None = Field(
         default=None,

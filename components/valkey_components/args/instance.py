@@ -61,6 +61,10 @@ from .validation import (
     until_unresolved,
 )
 
+DEFAULT_REPLICAS = 2
+"""The fewest replicas with which a shard survives a crash while a drain replaces one of its Pods (ADR 32)."""
+ONE_REPLICA_RISK = "With 1 and no `persistence`, a crash during a node drain can lose the data."
+
 #: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
 AGENT_IMAGE = "python:3.13-slim"
 EXPORTER_IMAGE = "oliver006/redis_exporter:v1.86.0"

@@ -8,6 +8,7 @@ from typing import Annotated, Any, TypeVar
 
 from pydantic import Field, PlainValidator
 
+from valkey_components.args.instance import DEFAULT_REPLICAS, ONE_REPLICA_RISK
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 
@@ -131,7 +132,9 @@ class ReplicaSettings(ReplicationGroupSettings):
     """Spec of the `replica` topology, a replication group without Sentinels."""
 
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")]] = Field(
-        default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}.", examples=[2]
+        default=DEFAULT_REPLICAS,
+        description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}. {ONE_REPLICA_RISK}",
+        examples=[1],
     )
     automatic_failover: Annotated[AutomaticFailover, _AUTOMATIC] = Field(
         default=AutomaticFailover(),
@@ -158,10 +161,10 @@ class FailoverSettings(ReplicationGroupSettings):
     """Spec of the `failover` topology, a replication group with Sentinel failover."""
 
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")]] = Field(
-        default=2,
+        default=DEFAULT_REPLICAS,
         description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}. Failover requires at least "
-        "one.",
-        examples=[2],
+        f"one. {ONE_REPLICA_RISK}",
+        examples=[1],
     )
     sentinel: Sentinel = Field(
         default=Sentinel(),

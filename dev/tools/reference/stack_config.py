@@ -256,7 +256,7 @@ def started_with() -> Iterator[str]:
     """Yield the default configuration files of a server."""
     for what, args in (
         ("Topology `cluster`", ClusterArgs()),
-        ("Topology `replica` with two replicas", ReplicaArgs(replicas=2)),
+        ("Topology `replica`", ReplicaArgs()),
     ):
         texts = {"valkey.conf": base_file(args), "live.conf": live_file(args)}
         for name, text in texts.items():

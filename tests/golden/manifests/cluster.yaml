@@ -350,7 +350,7 @@ metadata:
   namespace: valkey
 spec:
   podManagementPolicy: Parallel
-  replicas: 2
+  replicas: 3
   revisionHistoryLimit: 10
   selector:
     matchLabels:
@@ -802,7 +802,7 @@ metadata:
   namespace: valkey
 spec:
   podManagementPolicy: Parallel
-  replicas: 2
+  replicas: 3
   revisionHistoryLimit: 10
   selector:
     matchLabels:
@@ -1254,7 +1254,7 @@ metadata:
   namespace: valkey
 spec:
   podManagementPolicy: Parallel
-  replicas: 2
+  replicas: 3
   revisionHistoryLimit: 10
   selector:
     matchLabels:

@@ -2,6 +2,7 @@
 valkey:instances:
   cache:
     architecture: cluster
+    replicas: 1
     workloadType: Deployment
     shards: 1
     allowFewShards: true

@@ -2,6 +2,7 @@
 valkey:instances:
   archive:
     architecture: cluster
+    replicas: 1
     version: "8.1"
     shards: 1
     allowFewShards: true
