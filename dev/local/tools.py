@@ -2,7 +2,6 @@
 
 import math
 import os
-from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from multiprocessing.pool import ThreadPool
 from pathlib import Path
@@ -13,7 +12,6 @@ from .progress import Progress
 from .toolchain import build, golang, host_tools, plugin, recipes
 from .toolchain.recipes import Recipe
 
-_MAX_PARALLEL_BUILDS = 2  # While one build downloads or links, the other can use the CPU to compile.
 _STANDALONE = (host_tools.PULUMI, host_tools.ETCD, host_tools.COREDNS, host_tools.KUBE_ROUTER)
 
 
@@ -148,17 +146,9 @@ def _build(missing: list[Recipe], progress: Progress) -> None:
     progress.log(f"Compiling with {go.version}, which takes about {sum(minutes.values())} minutes on two cores:")
     for recipe in missing:
         progress.log(f"  {recipe.name} ({minutes[recipe]} min); to avoid that, {_alternative(recipe)}")
-    executor = ThreadPoolExecutor(max_workers=_MAX_PARALLEL_BUILDS)
-    try:
-        builds = [
-            executor.submit(build.ensure, recipe, go, progress, label=f"[{n}/{len(missing)}] Building {recipe.name}")
-            for n, recipe in enumerate(missing, start=1)
-        ]
-        done, _ = wait(builds, return_when=FIRST_EXCEPTION)
-        for result in done:
-            result.result()
-    finally:
-        executor.shutdown(cancel_futures=True)
+    # One at a time: concurrent builds would each compile the packages that they have in common.
+    for number, recipe in enumerate(missing, start=1):
+        build.ensure(recipe, go, progress, label=f"[{number}/{len(missing)}] Building {recipe.name}")
 
 
 def _alternative(recipe: Recipe) -> str:

@@ -27,6 +27,34 @@ _OUT_OF_MEMORY_FIX = (
     "the kernel kills the compiler when memory runs out; free memory or add swap, then run the command again "
     "(compiled packages are cached)"
 )
+#: The packages in which the tools spend their time. All others are compiled without inlining, which is faster.
+_INLINED = (
+    "std",
+    "github.com/google/gnostic-models/...",
+    "github.com/json-iterator/...",
+    "github.com/modern-go/...",
+    "github.com/pulumi/pulumi/pkg/v3/backend/...",
+    "github.com/pulumi/pulumi/pkg/v3/engine/...",
+    "github.com/pulumi/pulumi/pkg/v3/resource/...",
+    "github.com/pulumi/pulumi/sdk/v3/go/common/...",
+    "github.com/pulumi/pulumi/sdk/v3/go/property/...",
+    "github.com/rivo/uniseg/...",
+    "github.com/segmentio/...",
+    "go.etcd.io/...",
+    "go.yaml.in/...",
+    "golang.org/x/...",
+    "google.golang.org/protobuf/...",
+    "gopkg.in/...",
+    "k8s.io/apimachinery/...",
+    "k8s.io/kubernetes/...",
+    "sigs.k8s.io/json/...",
+)
+COMPILER_FLAGS = (
+    "-trimpath",
+    "-gcflags=all=-dwarf=false -l",
+    *(f"-gcflags={pattern}=-dwarf=false" for pattern in _INLINED),  # The last match wins.
+)
+"""The flags of every Go command that compiles. Other flags would compile the common packages again."""
 
 
 def entry_of(recipe: Recipe) -> Path:
@@ -90,7 +118,8 @@ def _copy_sources(recipe: Recipe, go: Go, source: Path) -> None:
 
 def _compile(recipe: Recipe, go: Go, source: Path, output_dir: Path) -> None:
     program = output_dir / recipe.name
-    command = ["build", "-trimpath", "-buildvcs=false", "-mod=readonly", "-ldflags", recipe.ldflags]
+    command = ["build", *COMPILER_FLAGS, "-buildvcs=false", "-mod=readonly"]
+    command += ["-tags", recipe.tags, "-ldflags", recipe.ldflags]
     _go([*command, "-o", str(program), recipe.package], go, source, recipe, timeout_s=_BUILD_TIMEOUT_S)
     for link in recipe.links:
         os.link(program, output_dir / link)

@@ -2,6 +2,9 @@
 
 Versions are pinned in each tool's go.mod. A tool's cache key covers its go.mod, go.sum, Go sources and the `repr` of
 its recipe. Editing a Go comment, or renaming `Recipe`, `ModuleFile` or one of their fields, causes a rebuild.
+
+Go reuses a compiled package only if all of its dependencies have the same versions. The provider, CoreDNS and
+kube-router therefore pin the same versions of their common modules, and so do Pulumi and its language host.
 """
 
 import importlib.metadata
@@ -55,6 +58,8 @@ class Recipe:
     package: str = "."
     """Import path of the main package."""
     ldflags: str = _STRIPPED
+    tags: str = ""
+    """Build tags, separated by commas."""
     links: tuple[str, ...] = ()
     """Names of a multi-call binary. If set, the binary is installed under these names instead of `name`."""
     sources: tuple[ModuleFile, ...] = ()
@@ -88,9 +93,9 @@ class Recipe:
 
 
 def module_files(folder: Path) -> list[Path]:
-    """Return go.mod, go.sum and the non-test Go sources in a tool's directory."""
+    """Return go.sum, every go.mod and the non-test Go sources in a tool's directory."""
     sources = [path for path in folder.rglob("*.go") if not path.name.endswith("_test.go")]
-    return [folder / "go.mod", folder / "go.sum", *sources]
+    return [*folder.rglob("go.mod"), folder / "go.sum", *sources]
 
 
 def required_go(recipes: Iterable[Recipe]) -> tuple[int, ...]:
@@ -137,6 +142,7 @@ PULUMI = Recipe(
     "pulumi",
     "github.com/pulumi/pulumi/pkg/v3/cmd/pulumi",
     ldflags=f"{_STRIPPED} -X {_SDK}/go/common/version.Version={pinned('pulumi', _SDK)}",
+    tags="disable_grpc_modules",  # Omits Envoy's API, which only the gRPC client of Google Cloud Storage uses.
     release=_github(
         "pulumi/pulumi",
         pinned("pulumi", _SDK),
@@ -206,8 +212,6 @@ COREDNS = Recipe(
 )
 KUBE_ROUTER = Recipe(
     "kube-router",
-    f"{_ROUTER}/cmd/kube-router",
-    ldflags=f"{_STRIPPED} -X {_ROUTER}/pkg/version.Version={pinned('kube-router', _ROUTER)}",
     release=_github(
         "cloudnativelabs/kube-router",
         pinned("kube-router", _ROUTER),

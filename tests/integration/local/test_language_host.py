@@ -14,7 +14,7 @@ def test_language_host_go_tests_pass() -> None:
     go = golang.find(Progress())
     result = subprocess.run(
         # go vet would analyze all Pulumi dependencies and slow down the builds that other tests wait for.
-        [go.command, "test", "-trimpath", "-count=1", "-vet=off", "./..."],
+        [go.command, "test", *build.COMPILER_FLAGS, "-count=1", "-vet=off", "./..."],
         check=False,
         cwd=recipes.LANGUAGE_HOST.folder,
         env=build.environment(recipes.LANGUAGE_HOST),

@@ -2,7 +2,7 @@
 //
 // The upstream main package embeds two generated files that are outside its directory in the published module, so
 // it cannot be built from the module alone. The build copies both files here first (see
-// local/toolchain/recipes.py).
+// dev/local/toolchain/recipes.py).
 package main
 
 import (
