@@ -85,8 +85,10 @@ class Recipe:
         return (*(self.links or (self.name,)), *(script.name for script in self.scripts))
 
     def key(self) -> str:
-        """Return the cache key: a hash of the recipe and its source files. The Go version is not included."""
+        """Return the cache key: a hash of the recipe, its release and its sources. The Go version is not included."""
         parts = [repr(self).encode()]
+        if self.release:
+            parts.append(self.release.url.encode())
         for path in sorted(module_files(self.folder)):
             parts += [path.relative_to(self.folder).as_posix().encode(), path.read_bytes()]
         return cache_key(parts)

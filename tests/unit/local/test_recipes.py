@@ -1,5 +1,6 @@
 """Tool recipes: cache keys and pinned versions."""
 
+import re
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -30,6 +31,7 @@ def test_key_changes_with_the_recipe_but_not_its_cost_estimate() -> None:
     base = recipes.PAUSE
     assert replace(base, ldflags="").key() != base.key()
     assert replace(base, static=False).key() != base.key()
+    assert replace(base, release=recipes.ETCD.release).key() != base.key()
     assert replace(base, cost_s=base.cost_s + 1).key() == base.key()
 
 
@@ -53,9 +55,22 @@ def test_kubernetes_ldflags_and_staging_modules_match_the_pinned_version() -> No
     assert f"k8s.io/client-go => k8s.io/client-go v{staging}" in replaced
 
 
-def test_pulumi_and_its_language_host_pin_the_same_sdk() -> None:
-    sdk = "github.com/pulumi/pulumi/sdk/v3"
-    assert pinned("pulumi", sdk) == pinned("pulumi-language-python", sdk)
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (recipes.PULUMI, recipes.LANGUAGE_HOST),
+        (recipes.PROVIDER, recipes.COREDNS),
+        (recipes.PROVIDER, recipes.KUBE_ROUTER),
+    ],
+    ids=lambda recipe: recipe.name,
+)
+def test_tools_that_share_compiled_packages_pin_the_same_versions(first: Recipe, second: Recipe) -> None:
+    def modules(recipe: Recipe) -> set[str]:
+        return set(re.findall(r"(\S+) v\d", (recipe.folder / "go.mod").read_text()))
+
+    common = modules(first) & modules(second)
+    assert common
+    assert [module for module in common if pinned(first.name, module) != pinned(second.name, module)] == []
 
 
 def test_docs_name_the_tested_provider_and_python_package() -> None:
