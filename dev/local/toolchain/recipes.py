@@ -73,7 +73,7 @@ class Recipe:
     release: Release | None = field(default=None, repr=False, compare=False)
     """The makers' build. It is preferred over compiling."""
     cost_s: int = field(default=0, repr=False, compare=False)
-    """Approximate seconds for an uncached build on two cores. The longest builds start first."""
+    """Approximate seconds for an uncached build on two cores. It assumes that the longer builds ran before."""
 
     @property
     def folder(self) -> Path:
