@@ -41,7 +41,7 @@ class Tools(PulumiTools):
 
 
 def ensure(progress: Progress) -> Tools:
-    """Find, download or compile all tools. Idempotent; takes milliseconds when cached, and half an hour to compile.
+    """Find, download or compile all tools. Idempotent; takes milliseconds when cached, and 11 minutes to compile.
 
     Raises BuildError, which includes the log path, if a build fails.
     """
@@ -143,7 +143,8 @@ def _build(missing: list[Recipe], progress: Progress) -> None:
         return
     go = golang.find(progress)
     minutes = {recipe: math.ceil(recipe.cost_s / 60) for recipe in missing}
-    progress.log(f"Compiling with {go.version}, which takes about {sum(minutes.values())} minutes on two cores:")
+    total_minutes = math.ceil(sum(recipe.cost_s for recipe in missing) / 60)
+    progress.log(f"Compiling with {go.version}, which takes about {total_minutes} minutes on two cores:")
     for recipe in missing:
         progress.log(f"  {recipe.name} ({minutes[recipe]} min); to avoid that, {_alternative(recipe)}")
     # One at a time: concurrent builds would each compile the packages that they have in common.

@@ -151,7 +151,7 @@ PULUMI = Recipe(
         f"pulumi-v{{version}}-{SYSTEM}-{ARCH.replace('amd64', 'x64')}.tar.gz",
         "pulumi-{version}-checksums.txt",
     ),
-    cost_s=380,
+    cost_s=290,
 )
 LANGUAGE_HOST = Recipe(
     "pulumi-language-python",
@@ -160,7 +160,7 @@ LANGUAGE_HOST = Recipe(
         ModuleFile(_SDK, "python/dist/pulumi-resource-pulumi-python"),
     ),
     release=PULUMI.release,
-    cost_s=80,
+    cost_s=5,
 )
 PROVIDER = Recipe(
     "pulumi-resource-kubernetes",
@@ -175,7 +175,7 @@ PROVIDER = Recipe(
         f"pulumi-resource-kubernetes-v{{version}}-{SYSTEM}-{ARCH}.tar.gz",
         "pulumi-kubernetes_{version}_checksums.txt",
     ),
-    cost_s=960,
+    cost_s=300,
 )
 KUBERNETES = Recipe(
     "kubernetes",
@@ -210,7 +210,7 @@ COREDNS = Recipe(
         "coredns_{version}_linux_{arch}.tgz",
         "coredns_{version}_linux_{arch}.tgz.sha256",
     ),
-    cost_s=180,
+    cost_s=15,
 )
 KUBE_ROUTER = Recipe(
     "kube-router",
@@ -220,7 +220,7 @@ KUBE_ROUTER = Recipe(
         "kube-router_{version}_linux_{arch}.tar.gz",
         "kube-router_{version}_checksums.txt",
     ),
-    cost_s=280,
+    cost_s=10,
 )
 PAUSE = Recipe("pause", static=True, cost_s=10)
 """The binary in the Pod sandbox image."""
