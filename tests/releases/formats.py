@@ -15,6 +15,7 @@ from tests.unit.agent.environments import environment
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.pickles import CHECKOUT, pickled_paths
 from valkeyctl.agent import http
+from valkeyctl.agent.failover.delegated import Delegation, DelegationResult
 from valkeyctl.agent.failover.lease import peers as lease_peers
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.api import PATH, PeerApi
@@ -157,6 +158,10 @@ FORMATS = {
     ),
     "reconcile Lease holder": _record(Holder),
     "source report": _record(SourceReport),
+    "switchover request": Format(
+        example(Delegation), lambda one: one.signed(b"key"), lambda body: Delegation.verified(body.encode(), [b"key"])
+    ),
+    "switchover result": _record(DelegationResult),
     "user": _record(UserSpec),
 }
 

@@ -1,4 +1,4 @@
-"""The agent's HTTP client and server, for kubelet probes and the peer API. No request changes the data."""
+"""The agent's HTTP client and server, for probes, the peer API and `pulumi up`. No request changes the data."""
 
 from __future__ import annotations
 

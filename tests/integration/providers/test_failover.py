@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.dataplane.killer import Killed
 from tests.dataplane.replication_group import UNUSED_ADDRESS, Writer
 from tests.dataplane.servers import PORT, READY_S
 from tests.integration.providers.replication_env import (
@@ -35,6 +36,7 @@ from valkeyctl.kube.records.desired_state import published_release
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.operations import release
 from valkeyctl.operations.output.progress import UpdateFailedError
+from valkeyctl.operations.primary.switchover import SwitchoverStrategy
 from valkeyctl.operations.rollout import canary
 from valkeyctl.operations.topology import replication as replication_topology
 from valkeyctl.operations.updater import UpdateContext
@@ -171,6 +173,27 @@ def test_preview_of_another_change_shows_the_repairs_that_evict_or_promote(
     assert env.preview(capsys, persistent=True, timeout_s=61.0) == ["to do: replace Pods: s0-2"]
     env.group.kill(FIRST)
     assert "to do: promote s0-1, because" in env.preview(capsys, persistent=True, timeout_s=61.0)[0]
+
+
+@pytest.mark.parametrize("has_switched", [False, True])
+def test_token_causes_one_switchover_although_its_update_is_killed(
+    env: GroupEnv, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, has_switched: bool
+) -> None:
+    env.create()
+    request = {"to": "any", "token": "today"}
+    switch_over = SwitchoverStrategy.switch_over
+
+    def die(*arguments: Any) -> None:
+        if has_switched:
+            switch_over(*arguments)
+        raise Killed
+
+    with monkeypatch.context() as patch:
+        patch.setattr(SwitchoverStrategy, "switch_over", die)
+        with pytest.raises(Killed):
+            env.update(switchover=request)
+    assert any("to do: switch over" in line for line in env.preview(capsys, switchover=request)) != has_switched
+    assert env.update(switchover=request)["primary"] == "sessions-s0-1"
 
 
 def test_rollout_switchover_satisfies_token(env: GroupEnv) -> None:

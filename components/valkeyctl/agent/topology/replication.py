@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping
 
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.failover import delegated
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.disk import DiskSwitchover
 from valkeyctl.agent.http import Request, Response, Route
@@ -101,11 +102,13 @@ class ReplicationAgent:
         return self._group.connect_to_upstream()
 
     def routes(self) -> Mapping[str, Route]:
-        """Return the peer API, the report on the source and the routes of the failover mode."""
-        own = {
+        """Return the peer API, the report on the source, the switchover and the routes of the failover mode."""
+        own: dict[str, Route] = {
             self._peer_api.path: self._peer_api.route(self._status_for),
             source_report.PATH: self._source.handle_request,
         }
+        if not self.mode.changes_roles:
+            own[delegated.PATH] = delegated.DelegatedSwitchover(self.local, self._router).respond
         return {**own, **self.mode.routes()}
 
     def start(self, threads: Threads) -> None:

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member,
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Plan, StepT
-from valkeyctl.dataplane.replication.clients import NO_ROUTING, Routing, demote
+from valkeyctl.dataplane.replication.clients import NO_ROUTING, Participant, PlannedSwitchover, Routing, demote
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.observe import query_members
 from valkeyctl.dataplane.replication.plan import plan
@@ -41,7 +41,10 @@ def apply_all(
         try:
             if isinstance(step, Switchover):
                 involved = {member: servers[member] for member in (step.member, step.target, *step.followers)}
-                SwitchoverDriver(step.member, step.target, step.to, involved, routing).run()
+                primary, target, *followers = (Participant.of(server.endpoint) for server in involved.values())
+                planned = PlannedSwitchover(primary, target, step.to, tuple(followers))
+                if not routing.delegate(planned, servers[step.member]):
+                    SwitchoverDriver(step.member, step.target, step.to, involved, routing).run()
             elif isinstance(step, DemoteFenced):
                 demote(servers[step.member], NO_PRIMARY)
         except errors.ValkeyctlError as error:

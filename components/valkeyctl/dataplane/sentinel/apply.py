@@ -13,7 +13,7 @@ from valkeyctl.dataplane.model import EndpointSource
 from valkeyctl.dataplane.reconcile.loop import Reconciler
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.replication.apply import send_steps
-from valkeyctl.dataplane.replication.clients import NO_ROUTING, Routing
+from valkeyctl.dataplane.replication.clients import NO_ROUTING, Participant, PlannedSwitchover, Routing
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.replication.observe import query_members
 from valkeyctl.dataplane.sentinel import steps
@@ -179,6 +179,12 @@ class MonitorReconciler(Reconciler[SentinelsView, Action]):
     def _switch_over(self, step: steps.SentinelFailover) -> None:
         members = (step.member, step.to, *step.followers)
         voters = (step.sentinel, *step.witnesses)
+        primary, target, *followers = (Participant.of(self._servers.endpoints[member]) for member in members)
+        sentinels = tuple(Participant.of(self._sentinels.endpoints[one]) for one in voters)
+        planned = PlannedSwitchover(primary, target, step.target, tuple(followers), sentinels, step.name)
+        if self.routing.delegate(planned, PooledServer(self.server_pool, self._servers.endpoints[step.member])):
+            self.server_pool.disconnect((step.to, *step.followers))  # The Sentinel has closed these connections.
+            return
         SentinelSwitchoverDriver(
             step.member,
             step.to,

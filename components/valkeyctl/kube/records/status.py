@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from valkeyctl.dataplane.model import member_of_host
+from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
@@ -135,6 +135,14 @@ class LastBackup(BackupEvent):
 
 
 @dataclass(frozen=True)
+class StartedSwitchover:
+    """The token of a requested switchover, and the member that was the primary before the first attempt."""
+
+    token: str
+    primary: Member
+
+
+@dataclass(frozen=True)
 class InstanceStatus:
     """The last observed state of an instance.
 
@@ -166,6 +174,7 @@ class InstanceStatus:
         empty_restart: When a shard last restarted without data, and the last backup before that or "". Only
             `write_empty_restart` writes it.
         contents: The last primary of each shard, and whether it had keys. Only `write_contents` writes them.
+        started_switchover: The last requested switchover that began. Only `write_started_switchover` writes it.
         lost_writes: The last known loss of acknowledged writes. Only `write_lost_writes` writes it.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
         source: The position of the data in the stream of the source. Only `write_source` writes it.
@@ -196,6 +205,7 @@ class InstanceStatus:
     last_verification: BackupEvent | None = field(default=None, compare=False)
     empty_restart: BackupEvent | None = field(default=None, compare=False)
     contents: Mapping[int, ShardContents] = field(default_factory=dict[int, ShardContents], compare=False)
+    started_switchover: StartedSwitchover | None = field(default=None, compare=False)
     lost_writes: LostWrites | None = field(default=None, compare=False)
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
     original: bool = field(default=False, compare=False)
@@ -363,6 +373,11 @@ def write_contents(api: Api, namespace: str, instance: str, contents: Mapping[in
     api.merge(_path(namespace, instance), {"data": data})
 
 
+def write_started_switchover(api: Api, namespace: str, instance: str, started: StartedSwitchover) -> None:
+    """Record a switchover before it begins. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"startedSwitchover": _json(started)}})
+
+
 def write_lost_writes(api: Api, namespace: str, instance: str, loss: LostWrites) -> None:
     """Record that acknowledged writes were lost. Idempotent. Raises like `write_last_backup`."""
     api.merge(_path(namespace, instance), {"data": {"lostWrites": _json(loss)}})
@@ -502,6 +517,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         zones=_load(data, ZONES_KEY, Mapping[str, str]) or {},
         empty_restart=_load(data, "emptyRestart", BackupEvent),
         contents=_load_contents(data),
+        started_switchover=_load(data, "startedSwitchover", StartedSwitchover),
         lost_writes=_load(data, "lostWrites", LostWrites),
         source=_load(data, "source", SourceRecord),
         owner=owner_of(config_map),

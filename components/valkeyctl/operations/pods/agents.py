@@ -49,6 +49,10 @@ def agent_runs(pod: Object) -> bool:
     return running and bool(status.get("podIP"))
 
 
+class AgentRefusedError(ValueError):
+    """An agent has responded with a status other than 200, as one of an earlier release does for a new path."""
+
+
 def request_agent(stream: SocketLike, path: str, body: str = "") -> object:
     """Send a request to an agent, close the stream, and return the JSON response. Raises OSError or ValueError."""
     response = b""
@@ -58,7 +62,7 @@ def request_agent(stream: SocketLike, path: str, body: str = "") -> object:
             response += chunk
             head, has_head, document = response.partition(b"\r\n\r\n")
             if has_head and not head.startswith(b"HTTP/1.1 200"):
-                break
+                raise AgentRefusedError("the agent refused the request")
             with suppress(ValueError):  # A complete document ends the response, even if the stream stays open.
                 return json.loads(document)
     raise ValueError("the agent did not respond with JSON")

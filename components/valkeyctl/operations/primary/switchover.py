@@ -9,14 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 
+from valkeyctl.dataplane.connection.pool import PooledServer
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Done, Plan
 from valkeyctl.dataplane.replication.apply import reconcile_replication
-from valkeyctl.dataplane.replication.clients import Routing
+from valkeyctl.dataplane.replication.clients import PlannedSwitchover, Routing
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Action
@@ -24,8 +26,10 @@ from valkeyctl.dataplane.replication.switchover import FENCE_S
 from valkeyctl.dataplane.view import Role
 from valkeyctl.dataplane.wait import CLOCK, Poll
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.portforward import DIRECT
 from valkeyctl.kube.endpointslices import DesiredEndpoints, dry_run_write, route_writes, write_endpoints
 from valkeyctl.operations.live_instance import LiveGroup
+from valkeyctl.operations.primary.delegation import SwitchoverDelegate
 from valkeyctl.operations.session import ReplicationSession
 
 DECISION_CACHE_S = 0.5
@@ -90,6 +94,14 @@ class GroupLoop(Routing):
             remedy="Repair what rejects or delays writes of EndpointSlices, such as an admission webhook, and run "
             "`pulumi up` again.",
         )
+
+    def delegate(self, planned: PlannedSwitchover, primary: PooledServer, /) -> bool:
+        """Let the primary's agent run the switchover, unless this process is in the Pods' network itself."""
+        return self.group.ref.transport != DIRECT and self._agents.run(planned, primary)
+
+    @cached_property
+    def _agents(self) -> SwitchoverDelegate:
+        return SwitchoverDelegate(self.group.api, self.group.ref.namespace)
 
     def route_to(self, primary: Member, _timeout_s: float, /) -> None:
         """Route the clients in the middle of a switchover. Unlike an agent, this process cannot test the route.

@@ -30,7 +30,13 @@ from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
-from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, replication_spec
+from valkeyctl.kube.records.status import (
+    InstanceStatus,
+    StartedSwitchover,
+    recorded_primary,
+    replication_spec,
+    write_started_switchover,
+)
 from valkeyctl.kube.replication import (
     EndpointUpdater,
     ReplicationObservation,
@@ -151,6 +157,8 @@ class ReplicationTopology(Topology):
             return self.desired.primary
         if request.to is not None:
             return request.to
+        if has_moved(request, status.started_switchover, serving_primary(observed.spec, observed.view)):
+            return None
         candidate = best_replica(observed.spec, observed.view, self.desired.extra_members)
         return None if candidate is None else candidate.ordinal
 
@@ -227,6 +235,11 @@ def pending_switchover(desired: AssignmentInputs, status: InstanceStatus | None)
     return None if request is None or request.token in done else request
 
 
+def has_moved(request: SwitchoverSpec, started: StartedSwitchover | None, primary: Member | None) -> bool:
+    """Return whether a rollout, or an update that was then killed, has moved the primary since `request`. Pure."""
+    return started is not None and started.token == request.token and primary not in (None, started.primary)
+
+
 def observe_group(
     session: ReplicationSession, sentinels: SentinelAccess | None, status: InstanceStatus | None, timeout_s: float
 ) -> ReplicationObservation:
@@ -290,19 +303,24 @@ class _UpdateLoop(GroupLoop):
         super().__init__(session, mode, operation, context.reporter.deadline)
         self.source = SourceUpdate(session, context, self)
         self.last_view: ReplicationView | None = None
-        self.primary_moved = False
         self._recorded_primary = mode.last_primary
+        self.started_switchover = context.previous.started_switchover if context.previous else None
         self._desired = session.desired
         self._reporter = context.reporter
         self._pods = pods
         self._endpoints = EndpointUpdater(session.api, session.ref.namespace, session.ref.instance, context)
 
-    def route_to(self, primary: Member, timeout_s: float, /) -> None:
-        self.primary_moved = True
-        super().route_to(primary, timeout_s)
+    def switch_over(self, to: Member, current: Member) -> None:
+        """Record the start of a requested switchover first, so that the update after a kill does not switch back."""
+        request = pending_switchover(self._desired, self._reporter.status)
+        started = self.started_switchover
+        if request is not None and (started is None or started.token != request.token):
+            self.started_switchover = StartedSwitchover(request.token, current)
+            ref = self.group.ref
+            write_started_switchover(self.group.api, ref.namespace, ref.instance, self.started_switchover)
+        super().switch_over(to, current)
 
     def on_primary_changed(self, primary: Member) -> None:
-        self.primary_moved = True
         self._record_primary(primary)
         super().on_primary_changed(primary)
 
@@ -537,14 +555,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             return None
         if request.to is not None:
             return Member(0, request.to)
-        previous = self._context.previous
-        # If the rollout has already moved the role off the original primary, the request is satisfied.
-        if (
-            self._loop.primary_moved
-            and previous is not None
-            and primary is not None
-            and pod_name(self._ref.instance, primary) != previous.primaries.get("s0")
-        ):
+        if has_moved(request, self._loop.started_switchover, primary):
             return None
         candidate = best_replica(self._mode.with_primary(self.session.spec), view, self._desired.extra_members)
         if candidate is None:

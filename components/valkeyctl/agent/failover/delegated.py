@@ -1,0 +1,147 @@
+"""The switchover that `pulumi up` has planned and the primary's agent runs, next to the servers (ADR 0014).
+
+The request is signed with the password of `_operator`, whose holder could send the same commands itself. It carries a
+reading of the Pod's own clock, so a replayed or long-delayed request is refused without comparing two machines' clocks.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import json
+import threading
+import time
+from collections.abc import Iterable
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from http import HTTPStatus
+
+from valkeyctl.agent.http import Request, Response
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.tls import mounted_certificates
+from valkeyctl.dataplane.auth.acl import OPERATOR
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, PooledServer
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.clients import Participant, PlannedSwitchover, Routing, Server
+from valkeyctl.dataplane.replication.switchover import SwitchoverDriver
+from valkeyctl.dataplane.sentinel.driver import SentinelSwitchoverDriver
+from valkeyctl.dataplane.sentinel.model import Sentinel
+from valkeyctl.kube.records.serialization import decode, encode
+
+PATH = "/switchover"
+VALID_S = 8.0
+"""Seconds after `issued_at` within which the agent starts the switchover."""
+_PURPOSE = b"valkeyctl switchover 1"
+_PROBE = ("INFO", "server")
+_SOURCE = "switchover"
+
+
+@dataclass(frozen=True)
+class Delegation:
+    """A request to run a switchover. `issued_at` is the Unix time in seconds according to the primary's `INFO`."""
+
+    switchover: PlannedSwitchover
+    issued_at: float
+
+    def signed(self, password: bytes) -> str:
+        """Return the body of the request: a line with the signature, and then the JSON document."""
+        document = json.dumps(encode(self))
+        return f"{_signature(document.encode(), password)}\n{document}"
+
+    @staticmethod
+    def verified(body: bytes, passwords: Iterable[bytes]) -> Delegation:
+        """Parse the result of `signed`. Raises ValueError if it is invalid, or signed with none of `passwords`."""
+        signature, _, document = body.partition(b"\n")
+        if not any(hmac.compare_digest(signature, _signature(document, password).encode()) for password in passwords):
+            raise ValueError("not signed with this instance's key")
+        return decode(Delegation, json.loads(document))
+
+
+def _signature(document: bytes, password: bytes) -> str:
+    return hmac.new(hmac.digest(password, _PURPOSE, hashlib.sha256), document, hashlib.sha256).hexdigest()
+
+
+@dataclass(frozen=True)
+class DelegationResult:
+    """The response after an attempt. `problem` is why the switchover failed, or ""."""
+
+    problem: str = ""
+
+
+class DelegatedSwitchover:
+    """The handler of `PATH`. It runs one switchover at a time, and finishes it even if the caller disconnects."""
+
+    def __init__(self, local: LocalMember, routing: Routing) -> None:
+        self._local = local
+        self._routing = routing
+        self._lock = threading.Lock()
+        self._last_issued_at = time.time()  # A previous agent process may have accepted any earlier request.
+
+    def respond(self, request: Request) -> Response:
+        """Switch over, and respond with a `DelegationResult`. The statuses 403 and 409 mean that nothing changed."""
+        log = self._local.log
+        try:
+            delegation = Delegation.verified(request.body, self._local.files.passwords())
+        except ValueError as error:
+            return Response(HTTPStatus.FORBIDDEN, f"{error}\n".encode())
+        with self._lock, ExitStack() as connections:
+            try:
+                self._accept(delegation)
+                driver = self._connect(delegation.switchover, connections)
+            except (ValkeyctlError, OSError) as error:
+                log.warning(_SOURCE, f"leaving the switchover to `pulumi up`: {error}")
+                return Response(HTTPStatus.CONFLICT, b"refused; see the agent's log\n")
+            log.info(_SOURCE, f"switching over to {driver.target}: requested by `pulumi up`")
+            result = DelegationResult()
+            try:
+                driver.run()
+            except ValkeyctlError as error:
+                log.warning(_SOURCE, f"switchover to {driver.target} failed: {error.problem}")
+                result = DelegationResult(error.problem)
+        self._local.monitor.request_poll()
+        return Response(HTTPStatus.OK, json.dumps(encode(result)).encode(), {"Content-Type": "application/json"})
+
+    def _accept(self, delegation: Delegation) -> None:
+        """Record the request as used. Raises ValkeyctlError unless it is new, recent and meant for this member."""
+        if delegation.switchover.primary.ordinal != self._local.environment.member.ordinal:
+            raise ValkeyctlError("the request is for another member")
+        is_recent = abs(time.time() - delegation.issued_at) <= VALID_S
+        if not is_recent or delegation.issued_at <= self._last_issued_at:
+            raise ValkeyctlError("the request has expired or was already used")
+        self._last_issued_at = delegation.issued_at
+
+    def _connect(self, planned: PlannedSwitchover, connections: ExitStack) -> SwitchoverDriver:
+        """Return the driver, once the servers that it depends on have responded. Raises ValkeyctlError or OSError."""
+        env = self._local.environment
+        credentials = Credentials(OPERATOR, self._local.password().decode(), mounted_certificates(env))
+        pool = connections.enter_context(ConnectionPool(DirectDialer(credentials), timeout_s=TIMEOUT_S))
+        servers = _servers_of(pool, (planned.primary, planned.target, *planned.followers), Member)
+        primary, target, *_ = servers
+        servers[primary].call(_PROBE)
+        servers[target].call(_PROBE)
+        if not planned.sentinels:
+            return SwitchoverDriver(primary, target, planned.listed_as, servers, self._routing)
+
+        credentials = replace(credentials, password=(env.sentinel_secret / OPERATOR).read_bytes().decode())
+        sentinel_pool = connections.enter_context(ConnectionPool(DirectDialer(credentials), timeout_s=TIMEOUT_S))
+        sentinels = _servers_of(sentinel_pool, planned.sentinels, Sentinel)
+        leader, *_ = sentinels
+        sentinels[leader].call(_PROBE)
+        return SentinelSwitchoverDriver(
+            primary,
+            target,
+            planned.listed_as,
+            servers,
+            self._routing,
+            name=planned.name,
+            leader=leader,
+            sentinels=sentinels,
+            pool=pool,
+        )
+
+
+def _servers_of(pool: ConnectionPool, participants: Iterable[Participant], kind: type[Member]) -> dict[Member, Server]:
+    endpoints = (participant.endpoint(kind) for participant in participants)
+    return {endpoint.member: PooledServer(pool, endpoint) for endpoint in endpoints}
