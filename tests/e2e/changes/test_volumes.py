@@ -31,15 +31,16 @@ def is_persistent(deployment: Deployment[Any], kube: Kube, name: str) -> bool:
 
 
 def test_adding_volumes_resumes_after_a_kill(deployment: Deployment[Any], kube: Kube) -> None:
+    before = deployment.pod_uids()
     deployment.change(persistence=FIRST)
     assert "add volumes: 256Mi of the default StorageClass" in deployment.stack.run("preview").output
     with lossless(deployment):
         steps.kill_update(deployment.stack, lambda mark: "SlotAssignment" in mark and "replaced Pod" in mark)
         assert not is_persistent(deployment, kube, "sessions")
-        assert (
-            probe.command(kube, deployment.stack.namespace, "sessions-s0-0", "CONFIG GET appendonly").split()[-1]
-            == "no"
-        )
+        # Volumes are added in ascending order, so this Pod still runs without one.
+        assert deployment.pod_uids()["sessions-s0-1"] == before["sessions-s0-1"]
+        reply = probe.command(kube, deployment.stack.namespace, "sessions-s0-1", "CONFIG GET appendonly")
+        assert reply.split()[-1] == "no"
         deployment.apply()
     assert volumes(deployment) == {("local-path", "256Mi")}
     assert None not in volumes(deployment, sentinels=True)
