@@ -85,7 +85,9 @@ class IsolationFence:
 
     def _is_isolated(self, state: ServerState, spec: SentinelConfig) -> bool:
         missing = self._missing_replicas(state)
-        if not missing:
+        # During the rollout to another set of Sentinels, an old Pod lacks their password, so none of them replies.
+        is_other_set = set(spec.addresses).isdisjoint(self._local.environment.sentinels)
+        if not missing or is_other_set:
             return False
         quorum = self._sentinels.queried_since(self._clock.now() - REPLY_MAX_AGE_S)
         if not can_fail_over_unseen(spec, len(quorum.replies)):

@@ -31,10 +31,12 @@ class Partition:
     down_after_ms: int = 5000
     formed: bool = True
     in_prestop: bool = False
+    pod_sentinels: tuple[int, ...] = (0, 1, 2)
 
     def seconds_until_demotion(self) -> int | None:
         """Check once per simulated second, for a minute."""
         local = fake_local(connect=None, in_prestop=Mock(is_set=lambda: self.in_prestop))
+        local.environment = Mock(sentinels=self.pod_sentinels)
         desired = Mock(
             current=Mock(formed=self.formed), has_source=False, others=(SECOND, THIRD), member_at=MEMBERS.get
         )
@@ -73,6 +75,7 @@ CASES = {
     "half of the Sentinels are no majority": (Partition(responding=(2,), sentinels=4), None),
     "the others are no quorum": (Partition(responding=(1,), quorum=3), None),
     "most queries time out": (Partition(responding=(0, 0, 3)), None),
+    "a rollout to other Sentinels": (Partition(("second",), pod_sentinels=(7, 8, 9)), None),
     "a new instance": (Partition(formed=False), None),
     "the hook waits for a new replica": (Partition(in_prestop=True), None),
 }
