@@ -50,11 +50,14 @@ find_child() {
 }
 
 # Valkey does not count SIGUSR1 as a failure, and forks again at once. That suits an RDB save, whose failure would make
-# it reject writes. An AOF rewrite gets SIGKILL, so that Valkey backs off after the third failure.
+# it reject writes. An AOF rewrite gets SIGKILL, so that Valkey backs off after the third failure. The first AOF does
+# not: between its attempts, nothing is persisted, and no temporary file marks the older AOF as incomplete.
 end_child() {
   [ "$child" != 0 ] || return 0
-  signal=USR1
-  if [ -e "${VALKEY_DATA:-/data}/temp-rewriteaof-$child.aof" ]; then signal=KILL; fi
+  signal=USR1 data="${VALKEY_DATA:-/data}"
+  if [ -e "$data/temp-rewriteaof-$child.aof" ] && [ ! -e "$data/appendonlydir/temp-appendonly.aof.incr" ]; then
+    signal=KILL
+  fi
   echo "$child" >"$run/memory-ended" && kill -s "$signal" "$child"
 }
 

@@ -171,6 +171,12 @@ def test_rewrite_is_retried_once_a_minute_before_the_volume_is_full() -> None:
     assert decide(replace(filling, volume=Volume(9000 * MIB)), State()) == Run()
 
 
+def test_first_aof_does_not_wait_for_the_backoff_of_earlier_rewrites() -> None:
+    postponed = reading(190, aof_enabled=1, aof_last_bgrewrite_status="err", aof_rewrite_scheduled=1)
+    assert decide(postponed, State(forked_at=-61)) == Rewrite()
+    assert decide(postponed, State(forked_at=-30)) == Run()
+
+
 def test_failing_replica_backs_off_without_holding_up_another() -> None:
     backoff, delays, sick = Backoff(), list[int](), replica()
     for attempt in range(8):

@@ -115,7 +115,7 @@ class MemoryGuard:
             self._end(action, reading)
         elif isinstance(action, Rewrite):
             self._local.log.warning(
-                SOURCE, "starting an AOF rewrite: the last one failed, and the volume is filling up"
+                SOURCE, "starting an AOF rewrite: the last one failed, and persistence depends on it"
             )
             self._state = replace(self._state, forked_at=reading.at)
             self._connection.open().execute(("BGREWRITEAOF",))

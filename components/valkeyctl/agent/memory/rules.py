@@ -103,7 +103,8 @@ def decide(reading: Reading, state: State, *, is_fragmenting: bool = False) -> A
         return _brief_pause(Cause.AOF_BUFFER, reading, state)
     if is_fragmenting:
         return _brief_pause(Cause.FRAGMENTATION, reading, state)
-    if _is_aof_filling_volume(reading) and reading.at - state.forked_at > WINDOW_S:
+    needs_rewrite = _is_aof_filling_volume(reading) or _is_first_aof_postponed(reading)
+    if needs_rewrite and reading.at - state.forked_at > WINDOW_S:
         return Rewrite()
     return Run()
 
@@ -211,6 +212,11 @@ def _is_aof_filling_volume(reading: Reading) -> bool:
         return False
     spare = reading.volume.free + reading.volume.written - reading.memory.data
     return bool(reading["aof_enabled"]) and reading["aof_current_size"] > spare
+
+
+def _is_first_aof_postponed(reading: Reading) -> bool:
+    """Return whether Valkey's backoff from earlier failures, of up to an hour, keeps the server without an AOF."""
+    return bool(reading["aof_rewrite_scheduled"]) and reading.info.get("aof_last_bgrewrite_status") == "err"
 
 
 def _is_snapshot_overdue(reading: Reading) -> bool:
