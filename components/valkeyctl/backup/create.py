@@ -103,6 +103,7 @@ class BackupRun:
         deadline = Deadline(math.inf)
         reported = ""
         failure = None
+        extended: set[int] = set()
         poll = Poll("a backup of every shard", deadline, _FIRST_RETRY_S)
         for _ in poll:
             try:
@@ -118,6 +119,9 @@ class BackupRun:
                 raise
             except ValkeyctlError as error:
                 problem = f"{error.where}: {error.problem}" if error.where else error.problem
+                if due := self._due_key_by_key() - extended:
+                    extended |= due
+                    deadline.at = math.inf  # The snapshot of a large shard can take longer than `wait_s` to fail.
                 deadline.at = min(deadline.at, time.monotonic() + self.wait_s)
                 poll.interval_s = min(2 * poll.interval_s, _MAX_RETRY_S) if reported else _FIRST_RETRY_S
                 if problem != reported:
@@ -129,6 +133,10 @@ class BackupRun:
             cause=reported,
             remedy="Run `valkeyctl status`, and back up again when the instance is Ready.",
         ) from failure
+
+    def _due_key_by_key(self) -> set[int]:
+        """Return the shards whose next attempt is a key-by-key copy."""
+        return {number for number, count in self._ended_snapshots.items() if count >= SNAPSHOT_ATTEMPTS}
 
     def _store(self, shard: Shard) -> ShardFile:
         """Store the shard's file. Raises UnstableError if it may not hold exactly the keys of its slots.
