@@ -18,6 +18,7 @@ from http import HTTPStatus
 
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
@@ -73,8 +74,9 @@ class DelegationResult:
 class DelegatedSwitchover:
     """The handler of `PATH`. It runs one switchover at a time, and finishes it even if the caller disconnects."""
 
-    def __init__(self, local: LocalMember, routing: Routing) -> None:
+    def __init__(self, local: LocalMember, group: ReplicationGroup, routing: Routing) -> None:
         self._local = local
+        self._group = group
         self._routing = routing
         self._lock = threading.Lock()
         self._last_issued_at = time.time()  # A previous agent process may have accepted any earlier request.
@@ -88,6 +90,7 @@ class DelegatedSwitchover:
             return Response(HTTPStatus.FORBIDDEN, f"{error}\n".encode())
         with self._lock, ExitStack() as connections:
             try:
+                self._require_own_sentinels(delegation.switchover)
                 self._accept(delegation)
                 driver = self._connect(delegation.switchover, connections)
             except (ValkeyctlError, OSError) as error:
@@ -102,6 +105,19 @@ class DelegatedSwitchover:
                 result = DelegationResult(error.problem)
         self._local.monitor.request_poll()
         return Response(HTTPStatus.OK, json.dumps(encode(result)).encode(), {"Content-Type": "application/json"})
+
+    def _require_own_sentinels(self, planned: PlannedSwitchover) -> None:
+        """Raise ValkeyctlError or OSError unless each Sentinel in the request is one of this instance.
+
+        They receive a password that other instances may share. A server container lacks it, but can sign requests.
+        """
+        desired = self._group.desired.current
+        config = None if desired is None else desired.sentinel_config
+        known = dict(enumerate(self._local.environment.sentinels if config is None else config.addresses))
+        for sentinel in planned.sentinels:
+            at = known.get(sentinel.ordinal)
+            if at is None or (self._group.dns.resolve(at.host), at.port) != (sentinel.address, sentinel.port):
+                raise ValkeyctlError(f"the request has an unknown address for Sentinel {sentinel.ordinal}")
 
     def _accept(self, delegation: Delegation) -> None:
         """Record the request as used. Raises ValkeyctlError unless it is new, recent and meant for this member."""

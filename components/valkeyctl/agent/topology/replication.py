@@ -108,7 +108,7 @@ class ReplicationAgent:
             source_report.PATH: self._source.handle_request,
         }
         if not self.mode.changes_roles:
-            own[delegated.PATH] = delegated.DelegatedSwitchover(self.local, self._router).respond
+            own[delegated.PATH] = delegated.DelegatedSwitchover(self.local, self._group, self._router).respond
         return {**own, **self.mode.routes()}
 
     def start(self, threads: Threads) -> None:
