@@ -14,7 +14,7 @@ from valkeyctl.agent.memory import clients, fragmentation
 from valkeyctl.agent.memory.backoff import Backoff, plan_backoff
 from valkeyctl.agent.memory.reading import Primary, Reading, Replica, Usage, Volume
 from valkeyctl.agent.memory.rules import Cause, End, Pause, Rewrite, Run, decide
-from valkeyctl.agent.memory.state import State, observe
+from valkeyctl.agent.memory.state import Fork, State, observe
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Address
 
@@ -133,6 +133,15 @@ def test_sync_that_writes_have_outrun_is_protected_from_its_start() -> None:
     member.state = State(was_outrun=True)
     assert simulate(member)[0] > 4
     assert not member.state.was_outrun
+
+
+def test_only_replica_is_judged_by_its_speed_while_writes_wait() -> None:
+    before = replace(saving(replica()), at=4, usage=Usage(LIMIT, 230 * MIB, child=7))
+    state = State(fork=Fork(7, started_at=0, advanced_at=4, used_before=190 * MIB, written=5 * MIB))
+    assert decide(before, state) == Pause(Cause.CHILD, 1.5)
+    for sent_mib, expected in ((8, Pause(Cause.CHILD, 5)), (1, End(ANY))):
+        after = replace(before, at=5, info={**before.info, "total_net_repl_output_bytes": str(sent_mib * MIB)})
+        assert decide(after, observe(replace(state, is_pausing=True), before, after)) == expected
 
 
 def test_child_with_room_is_left_alone_also_after_a_resize() -> None:

@@ -11,7 +11,7 @@ from enum import StrEnum
 
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
 from valkeyctl.agent.memory.reading import Reading, Replica
-from valkeyctl.agent.memory.state import PROGRESS_S, WINDOW_S, State
+from valkeyctl.agent.memory.state import PROGRESS_S, TRIAL_S, WINDOW_S, State
 from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
 
 BRIEF_S = 1.5
@@ -153,7 +153,9 @@ def _ends_within(seconds: float, work: Work, reading: Reading, state: State) -> 
     tolerance = ESTIMATE_TOLERANCE if has_waited_long else 1.0
     if fork.remaining_s(reading) <= seconds * tolerance:
         return True
-    return None if reading.at - fork.started_at < PROGRESS_S else False
+    is_new = reading.at - fork.started_at < PROGRESS_S
+    awaits_trial = work.is_essential and fork.paused_s < TRIAL_S and state.paused_s < ALLOWANCE_S - SHORTEST_S
+    return None if is_new or awaits_trial else False
 
 
 def _growing_child(reading: Reading, state: State) -> Work | None:

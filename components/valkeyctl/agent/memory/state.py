@@ -18,6 +18,8 @@ PROGRESS_S = 3.0
 """Seconds within which a working child shows progress. It reports once a second, and the server reads that as often."""
 REPORT_AGE_S = 1.5
 """The assumed age of that report, in seconds. It errs toward letting a child finish."""
+TRIAL_S = 1.0
+"""Seconds of pauses that show how fast a child is without writes, which compete with it for the server's thread."""
 SOCKET_BYTES = 4 * MIB
 """The part of an RDB that socket buffers accept at once, however slow the receiver is."""
 
@@ -39,6 +41,8 @@ class Fork:
         written: The bytes of its output.
         keys_share: The share of the keys that it has reported as written.
         advanced_at: The time at which one of those two last grew.
+        paused_s: The seconds for which this agent has paused writes for it.
+        written_in_pauses: The part of `written` from that time.
     """
 
     pid: int
@@ -47,6 +51,8 @@ class Fork:
     used_before: int
     written: int = 0
     keys_share: float = 0.0
+    paused_s: float = 0.0
+    written_in_pauses: int = 0
 
     def remaining_s(self, reading: Reading) -> float:
         """Estimate the seconds until the child ends, or return infinity if it shows no progress.
@@ -58,7 +64,11 @@ class Fork:
             return math.inf
         by_bytes = _extrapolate((self.written - SOCKET_BYTES) / max(1, reading.memory.data), age_s)
         by_keys = _extrapolate(self.keys_share, max(1.0, age_s - REPORT_AGE_S))
-        return max(0.0, min(by_bytes, by_keys) - age_s)
+        remaining_s = min(by_bytes, by_keys) - age_s
+        if self.paused_s >= TRIAL_S and self.written_in_pauses > 0:
+            bytes_per_s = self.written_in_pauses / self.paused_s
+            remaining_s = min(remaining_s, (reading.memory.data - self.written) / bytes_per_s)
+        return max(0.0, remaining_s)
 
 
 def _extrapolate(share: float, elapsed_s: float) -> float:
@@ -103,7 +113,7 @@ def observe(state: State, previous: Reading, reading: Reading) -> State:
     return replace(
         state,
         pauses=_track_pauses(state, previous, reading),
-        fork=_track_fork(state.fork, previous, reading),
+        fork=_track_fork(state, previous, reading),
         forked_at=reading.at if reading.usage.child else state.forked_at,
         was_outrun=state.was_outrun and not has_finished,
     )
@@ -122,7 +132,8 @@ def _track_pauses(state: State, previous: Reading, reading: Reading) -> tuple[Sp
     return tuple(pauses)
 
 
-def _track_fork(fork: Fork | None, previous: Reading, reading: Reading) -> Fork | None:
+def _track_fork(state: State, previous: Reading, reading: Reading) -> Fork | None:
+    fork = state.fork
     usage = reading.usage
     if usage.child in (0, usage.ended_child):
         return None
@@ -133,6 +144,9 @@ def _track_fork(fork: Fork | None, previous: Reading, reading: Reading) -> Fork 
     keys_share = reading["current_save_keys_processed"] / max(1, reading["current_save_keys_total"])
     has_advanced = written > fork.written or keys_share > fork.keys_share
     advanced_at = reading.at if has_advanced else fork.advanced_at
+    if state.is_pausing:
+        paused_s = fork.paused_s + reading.at - previous.at
+        fork = replace(fork, paused_s=paused_s, written_in_pauses=fork.written_in_pauses + written - fork.written)
     return replace(fork, written=written, keys_share=keys_share, advanced_at=advanced_at)
 
 
