@@ -79,7 +79,9 @@ class DiskSwitchover:
 
     def _switch_over(self, state: ServerState) -> bool:
         """Try to switch over, and return whether the local server has become a replica."""
-        targets = self._without_terminating({one.at for one in state.online_replicas if self._can_serve(one, state)})
+        # A query sends the agent's password, and any client that may run PSYNC can be listed as a replica.
+        members = self._surviving_members({replica.at for replica in state.online_replicas})
+        targets = {one.at for one in state.online_replicas if one.at in members and self._can_serve(one, state)}
         if not targets:
             self._changes.write("switchover skipped: no replica is a good copy with a working disk", warning=True)
             return False
@@ -98,8 +100,8 @@ class DiskSwitchover:
         copy = Copy(has_data=replica.linked, lag_bytes=primary.offset - replica.offset, silent_s=listed.lag_s or 0)
         return is_good(copy) and not self._local.disk_error(replica)
 
-    def _without_terminating(self, replicas: set[Address]) -> set[Address]:
-        """Return the replicas whose Pods stay. Without the API server, that is all of them."""
+    def _surviving_members(self, replicas: set[Address]) -> set[Address]:
+        """Return the replicas that are members whose Pods stay. Without the API server, that is all of them."""
         if not replicas:
             return replicas
         env = self._local.environment

@@ -33,12 +33,14 @@ class Shard:
         monkeypatch.setattr(disk, "surviving_hosts", self.surviving)
         monkeypatch.setattr(disk, "other_members", Mock())
         monkeypatch.setattr(disk, "PodEvents", Mock())
+        self.contacted: set[str] = set()
         self._now = 0.0
         self._offered: set[str] = set()
         self._local = fake_local(disk_error=disk_error, environment=Mock(), api=Mock())
         self._loop = DiskSwitchover(self._local, Mock(wraps=self), Mock(now=lambda: self._now))
 
     def connect_to_replica(self, address: Address) -> FakeConnection:
+        self.contacted.add(address.host)
         if address.host not in self.replicas:
             raise TimeoutError
         return FakeConnection(lambda _: self.replicas[address.host].encode())
@@ -76,9 +78,10 @@ def test_primary_stays_until_a_replica_can_serve(shard: Shard, flaw: str) -> Non
     assert shard.targets(after_s=RETRY_S) == {"b"}
 
 
-def test_terminating_replica_is_no_target(shard: Shard) -> None:
+def test_terminating_or_foreign_replica_is_not_contacted(shard: Shard) -> None:
     shard.surviving.return_value = {"b"}
     assert shard.targets() == {"b"}
+    assert shard.contacted == {"b"}
 
 
 def test_choice_needs_no_api_server(shard: Shard) -> None:
