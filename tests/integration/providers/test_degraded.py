@@ -22,6 +22,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.leases.reconcile import AGENT_TIMING, AgentLock, ensure_lease
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.primary import switchover
+from valkeyctl.operations.rollout import execute
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
 
 WEBHOOK_IS_DOWN = 500
@@ -47,6 +48,28 @@ def test_nothing_starts_while_the_services_cannot_follow(env: GroupEnv, monkeypa
     env.sets.declare("r1")
     env.fake.fault = lambda _method, _path: None
     assert env.update(**request)["primary"] != "sessions-s0-0"
+
+
+def test_no_replica_is_evicted_if_the_primary_crashes_during_the_routing_check(env: GroupEnv) -> None:
+    def crash_primary(method: str, path: str) -> int | None:
+        if method != "PUT" or "/endpointslices" not in path:
+            return None
+        env.fake.fault = lambda _method, _path: None
+        env.sets.fleet.servers[FIRST].kill()
+        return WEBHOOK_IS_DOWN
+
+    env.sets.declare("r2")
+    env.fake.fault = crash_primary
+    with pytest.raises(UpdateFailedError):
+        env.update(workload_revision="r2", timeout_s=3.0)
+    assert env.sets.made == []
+
+
+def test_rollout_finishes_if_every_routing_check_is_slow(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(execute, "MAX_STEP_AGE_S", 0.0)
+    env.sets.declare("r2")
+    assert env.update(workload_revision="r2")["phase"] == "Ready"
+    assert len(env.sets.made) == 3
 
 
 def test_clients_of_a_switchover_wait_for_only_one_write(env: GroupEnv) -> None:

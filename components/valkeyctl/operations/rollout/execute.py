@@ -55,6 +55,9 @@ from valkeyctl.operations.session import ClusterSession
 SpecT = TypeVar("SpecT")
 ViewT = TypeVar("ViewT", View, ReplicationView)
 
+MAX_STEP_AGE_S = 0.5
+"""Seconds after which a replacement is planned again, because its Pod may have the only copy by then."""
+
 
 def _members(primaries: Mapping[int, int]) -> set[Member]:
     return {Member(shard, ordinal) for shard, ordinal in primaries.items()}
@@ -202,7 +205,11 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
     def _execute(self, step: RolloutStep, view: ReplicationView) -> None:
         # A Pod takes its EndpointSlices with it, and the rollout would end at the switchover anyway.
         if isinstance(step, Replace) and not step.not_running:
+            planned_at = time.monotonic()
             self._loop.require_routing(f"replace the Pod of {step.members[0]}")
+            if time.monotonic() - planned_at > MAX_STEP_AGE_S:
+                self._reconcile(self._retry_eviction)
+                return
         super()._execute(step, view)
 
     def _current_spec(self) -> ReplicationSpec:
