@@ -56,6 +56,7 @@ from valkeyctl.operations.rollout.extra_copy import (
     needs_extra_copy,
 )
 from valkeyctl.operations.rollout.interim import (
+    check_fallback_from_resize,
     create_temporary_claims,
     interim_spec,
     is_unfinished,
@@ -134,6 +135,8 @@ def _resize_in_place(topology: Topology, context: UpdateContext) -> None:
             prepare_lower_limit(session, context)
         with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
             Resizer(desired, session.discovery, pool, updater).run(plan)
+        if plan.resizes:
+            check_fallback_from_resize(desired, context.api, read_pod_states(session.discovery, desired.members))
     context.reporter.deadline.restart()
 
 

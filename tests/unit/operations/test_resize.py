@@ -23,6 +23,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.resize import announce_memory_limits
 from valkeyctl.kube.pods.size import server_container, server_status
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, VolumeChange, read_pod_states
+from valkeyctl.kube.pods.volumes import claims_path
 from valkeyctl.operations.change import Change, PodTemplate, parse_preflight
 from valkeyctl.operations.memory.limits import read_limits
 from valkeyctl.operations.memory.servers import ServerMemory
@@ -30,6 +31,7 @@ from valkeyctl.operations.preflight.immutable import refuse_unsafe
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.resize import execute
 from valkeyctl.operations.resize.plan import ResizePlan, in_rounds, plan_resize
+from valkeyctl.operations.rollout.interim import check_fallback_from_resize
 
 REVISIONS = "/apis/apps/v1/namespaces/valkey/controllerrevisions"
 REPLICA, PRIMARY = MEMBERS = Member(0, 1), Member(0, 0)
@@ -156,6 +158,22 @@ def test_one_pod_goes_first_and_then_one_per_shard() -> None:
     members = [Member(shard, ordinal) for shard in range(2) for ordinal in range(3)]
     rounds = [" ".join(map(str, one)) for one in in_rounds(members, {Member(0, 0), Member(1, 2)})]
     assert rounds == ["s0-1", "s0-2 s1-0", "s1-1", "s0-0 s1-2"]
+
+
+def test_retained_claim_blocks_only_the_fallback_to_a_temporary_replica(world: World) -> None:
+    desired = AssignmentInputs(namespace="valkey", instance="sessions", replicas=0, may_add_replica=True)
+    claim = {"metadata": {"name": "data-sessions-s0-1"}, "spec": {"resources": {"requests": {"storage": "1Gi"}}}}
+    world.fake.put(f"{claims_path('valkey')}/data-sessions-s0-1", claim)
+
+    def resize(limit_mib: int) -> None:
+        world.update(limit_mib)
+        pods = [replace(state, has_claim=True) for state in world.pods() if state.member == PRIMARY]
+        check_fallback_from_resize(desired, world.discovery.api, pods)
+
+    resize(512)
+    world.stuck[PRIMARY] = NO_ROOM
+    with pytest.raises(ChangeRefusedError, match="data-sessions-s0-1"):
+        resize(1024)
 
 
 def test_preview_changes_nothing(world: World) -> None:

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.operations.change import Change
 from valkeyctl.operations.preflight.tls import check_certificates
 from valkeyctl.operations.preflight.volumes import plan_volumes
 from valkeyctl.operations.resize.plan import replaces_running_pods
-from valkeyctl.operations.rollout.interim import IN_PLACE_REMEDY, has_temporary_replica
+from valkeyctl.operations.rollout.interim import has_temporary_replica, refuse_retained_claims
 
 
 def temporary_replicas(change: Change) -> list[Member]:
@@ -35,13 +34,7 @@ def temporary_replicas(change: Change) -> list[Member]:
     claims = read_claims(new.api, new.namespace) if old.storage.size or new.storage.size else {}
     # The PVC of a replica that this update removes is not stale.
     names = {claim_name(pod_name(new.instance, member)) for member in members} - {claim.name for claim in old.claims}
-    if stale := sorted(name for name in names if name in claims and not claims[name].temporary):
-        raise ChangeRefusedError(
-            f"cannot add a temporary replica on PVC {join_names(stale)}",
-            where="replicas",
-            cause="it was retained from a former replica, and its data would be overwritten",
-            remedy=f"Run `kubectl -n {new.namespace} delete pvc {' '.join(stale)}`. {IN_PLACE_REMEDY}",
-        )
+    refuse_retained_claims(names, claims, new.namespace)
     return members
 
 

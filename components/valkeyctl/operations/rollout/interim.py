@@ -12,10 +12,11 @@ that send requests raise KubeError.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
@@ -24,7 +25,7 @@ from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import INSTANCE_LABEL, OWNER_ANNOTATION, RECLAIM_ANNOTATION, instance_labels
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState, VolumeChange
-from valkeyctl.kube.pods.volumes import TEMPORARY, claim_name, create_claim, read_claims
+from valkeyctl.kube.pods.volumes import TEMPORARY, Claim, claim_name, create_claim, read_claims
 from valkeyctl.kube.pods.workloads import name_of, shard_of, storage_of
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.records.status import InstanceStatus
@@ -104,6 +105,29 @@ def with_remaining_replicas(desired: AssignmentInputs, api: Api, status: Instanc
 def _without_placement(desired: AssignmentInputs) -> AssignmentInputs:
     cluster = desired.cluster and replace(desired.cluster, spread_primaries=(), automatic_switchover=False)
     return replace(desired, cluster=cluster)
+
+
+def refuse_retained_claims(names: Collection[str], claims: Mapping[str, Claim], namespace: str) -> None:
+    """Raise ChangeRefusedError if the existing `claims` have a retained PVC with a temporary replica's name. Pure."""
+    if stale := sorted(name for name in names if name in claims and not claims[name].temporary):
+        raise ChangeRefusedError(
+            f"cannot add a temporary replica on PVC {join_names(stale)}",
+            where="replicas",
+            cause="it was retained from a former replica, and its data would be overwritten",
+            remedy=f"Run `kubectl -n {namespace} delete pvc {' '.join(stale)}`. {IN_PLACE_REMEDY}",
+        )
+
+
+def check_fallback_from_resize(desired: AssignmentInputs, api: Api, pods: Collection[PodState]) -> None:
+    """Raise ChangeRefusedError if `pods` need a temporary replica after all, and it would overwrite a retained PVC.
+
+    `Preflight` omits this check when it expects a resize in place. Read-only.
+    """
+    may_add_replica = desired.may_add_replica and not desired.has_temporary_replica
+    if may_add_replica and any(is_due(pod) and pod.has_claim for pod in pods):
+        members = with_temporary_replica(desired).temporary_members
+        names = [claim_name(pod_name(desired.instance, member)) for member in members]
+        refuse_retained_claims(names, read_claims(api, desired.namespace), desired.namespace)
 
 
 def create_temporary_claims(desired: AssignmentInputs, discovery: MemberDiscovery) -> None:
