@@ -19,6 +19,7 @@ from valkeyctl.agent.server.client import ServerLink
 from valkeyctl.agent.server.state import ServerPhase, ServerState, in_sync_replicas
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.clients import demote
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
@@ -32,6 +33,8 @@ MIN_ISOLATION_S = 3.0
 """Minimum seconds for which every query must fail, so that a busy machine does not count as a partition."""
 REPLY_MAX_AGE_S = 1.0
 """Seconds for which the replies to another thread's query to the Sentinels are reused."""
+MAX_LINK_DOWN_PERIODS = 10
+"""Sentinel promotes no replica whose link was already down for this many times `down-after-milliseconds`."""
 SOURCE = "sentinels"
 
 
@@ -62,6 +65,7 @@ class IsolationFence:
         self._sentinels = sentinels
         self._clock = clock
         self._isolated_since: float | None = None
+        self._syncing_since: dict[Member, float] = {}
 
     def run(self, worker: Worker) -> None:
         """Call `check` with each poll of the local server until the agent stops."""
@@ -74,6 +78,7 @@ class IsolationFence:
         """Demote the server in `state` if every check for `isolation_limit_s` has found it isolated. Never raises."""
         if state.phase is ServerPhase.UNRESPONSIVE:
             return
+        self._record_full_syncs(state)
         began_at = self._clock.now()
         spec = self._sentinels.spec
         if spec is None or not self._is_isolated(state, spec):
@@ -83,8 +88,27 @@ class IsolationFence:
         elif began_at - self._isolated_since >= isolation_limit_s(spec):
             self._demote()
 
+    def _record_full_syncs(self, state: ServerState) -> None:
+        """Record since when each replica has needed a full sync, through all of its failed attempts."""
+        if not state.is_primary:
+            self._syncing_since.clear()
+            return
+        for replica in listed_replicas(state.fields):
+            member = self._group.desired.member_at(replica.at.host)
+            if member is None:
+                continue
+            if replica.online:
+                self._syncing_since.pop(member, None)
+            else:
+                self._syncing_since.setdefault(member, self._clock.now())
+
+    def _ineligible_replicas(self, spec: SentinelConfig) -> set[Member]:
+        """Return the members that have needed a full sync for so long that the Sentinels would not promote them."""
+        cutoff = self._clock.now() - MAX_LINK_DOWN_PERIODS * spec.down_after_ms / 1000
+        return {member for member, since in self._syncing_since.items() if since < cutoff}
+
     def _is_isolated(self, state: ServerState, spec: SentinelConfig) -> bool:
-        missing = self._missing_replicas(state)
+        missing = self._missing_replicas(state) - self._ineligible_replicas(spec)
         # During the rollout to another set of Sentinels, an old Pod lacks their password, so none of them replies.
         is_other_set = set(spec.addresses).isdisjoint(self._local.environment.sentinels)
         if not missing or is_other_set:

@@ -32,6 +32,7 @@ class Partition:
     formed: bool = True
     in_prestop: bool = False
     pod_sentinels: tuple[int, ...] = (0, 1, 2)
+    third_syncs: range = range(0)
 
     def seconds_until_demotion(self) -> int | None:
         """Check once per simulated second, for a minute."""
@@ -59,10 +60,12 @@ class Partition:
         lines = ["role:master"]
         for number, host in enumerate(MEMBERS):
             lag_s = 0 if host in self.acknowledging else second
-            lines.append(f"slave{number}:ip={host},port=6379,state=online,offset=1,lag={lag_s}")
+            state = "wait_bgsave" if host == "third" and second in self.third_syncs else "online"
+            lines.append(f"slave{number}:ip={host},port=6379,state={state},offset=1,lag={lag_s}")
         return "\n".join(lines).encode()
 
 
+LOST_AT_52_S = (3,) * 52 + (0,) * 8
 CASES = {
     "alone": (Partition(), 5),
     "with a replica and a Sentinel": (Partition(("second",), responding=(1,)), 5),
@@ -76,6 +79,10 @@ CASES = {
     "the others are no quorum": (Partition(responding=(1,), quorum=3), None),
     "most queries time out": (Partition(responding=(0, 0, 3)), None),
     "a rollout to other Sentinels": (Partition(("second",), pod_sentinels=(7, 8, 9)), None),
+    "a replica that cannot sync": (Partition(("second",), responding=LOST_AT_52_S, third_syncs=range(60)), None),
+    "the same, and the other is lost": (Partition(responding=LOST_AT_52_S, third_syncs=range(60)), 55),
+    "a recent full sync": (Partition(("second",), responding=LOST_AT_52_S, third_syncs=range(20, 60)), 55),
+    "a completed full sync": (Partition(("second",), responding=LOST_AT_52_S, third_syncs=range(51)), 55),
     "a new instance": (Partition(formed=False), None),
     "the hook waits for a new replica": (Partition(in_prestop=True), None),
 }
