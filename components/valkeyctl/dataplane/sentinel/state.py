@@ -236,8 +236,12 @@ class SentinelState:
         return tuple(name for name, replica in self._known_replicas(member) if replica.down or not replica.linked)
 
     def rejected_by(self, member: Sentinel) -> tuple[Member, ...]:
-        """Return the responding replicas that answer a Sentinel only with errors. This does not recover by itself."""
-        return tuple(name for name, replica in self._known_replicas(member) if replica.rejects)
+        """Return the responding replicas that reject a Sentinel's credentials. This does not recover by itself.
+
+        A Sentinel does not report which error it gets, and a server with a disk problem replies MISCONF to `PING`.
+        """
+        rejecting = (name for name, replica in self._known_replicas(member) if replica.rejects)
+        return tuple(name for name in rejecting if not self.servers[name].disk_problem)
 
     def misdirected(self, member: Sentinel) -> tuple[Member, ...]:
         """Return the members for which a Sentinel is connected to the wrong server. This does not recover by itself."""

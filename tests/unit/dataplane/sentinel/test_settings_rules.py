@@ -15,6 +15,7 @@ from tests.unit.dataplane.sentinel.views import (
     with_server,
 )
 from tests.unit.dataplane.sentinel.world import NAME, formed, spec_of
+from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.conditions import report_sentinels
@@ -35,6 +36,14 @@ def test_credentials_are_set_when_sentinel_cannot_reach_primary(fields: dict[str
     spec = replace(SPEC, authenticated=True)
     assert planned(view, spec) == (steps.SetAuth(sentinel(1), NAME),)
     assert planned(view) == ()
+
+
+def test_replica_with_a_full_volume_is_no_reason_to_set_credentials() -> None:
+    spec = replace(SPEC, authenticated=True)
+    view = with_cached_replica(formed().view(), 1, down=True, rejects=True)
+    view = with_server(view, 1, disk_problem=DiskProblem.AOF_WRITE_FAILED)
+    assert isinstance(plan(spec, view), Done)
+    assert report_sentinels(spec, view).condition("SentinelsAgree").reason != "RejectedByReplica"
 
 
 def test_credentials_are_set_when_replica_rejects_sentinel() -> None:

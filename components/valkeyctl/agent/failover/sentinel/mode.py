@@ -171,8 +171,9 @@ class SentinelMode(FailoverMode):
         quorum = self.sentinels.query()
         if not quorum.has_majority:
             return "no majority of the Sentinels accepts the agent's password and monitors the instance"
-        is_rejected = any(reply.is_rejected for reply in quorum.replies.values())
-        return "a replica or another Sentinel rejects a Sentinel's password" if is_rejected else ""
+        if any(reply.is_rejected for reply in quorum.replies.values()):
+            return "a replica or another Sentinel rejects a Sentinel's password, or a replica's volume takes no writes"
+        return ""
 
     def start(self, threads: Threads) -> None:
         """Start the threads that follow the Sentinels, fence an isolated primary, and maintain the Sentinels' user."""
