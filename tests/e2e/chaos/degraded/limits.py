@@ -99,7 +99,7 @@ class FullVolume:
         self._kube = kube
 
     def targets(self, pod: Object) -> list[int]:
-        return _processes(pod, direct.SERVER.pattern)
+        return _processes(pod, "valkey-")  # The server, and a child that it has already forked.
 
     def impose(self, target: int) -> None:
         self._set_file_size(target, "0")
