@@ -107,10 +107,11 @@ class Agent(Model):
         examples=["python:3.13-slim"],
     )
     resources: AgentResources = Field(
-        default=AgentResources(requests=Amounts(cpu="10m", memory="64Mi"), limits=Amounts(memory="256Mi")),
-        description="CPU and memory of each agent. A value replaces the whole default. The default request covers an "
-        "idle agent, and the default limit covers one that repairs a cluster of the largest size.",
-        examples=[{"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"memory": "256Mi"}}],
+        default=AgentResources(requests=Amounts(cpu="50m", memory="64Mi"), limits=Amounts(memory="256Mi")),
+        description="CPU and memory of each agent. A value replaces the whole default. The default memory request "
+        "covers an idle agent, and the limit one that repairs a cluster of the largest size. On a busy node, a lower "
+        "CPU request lets a fork of the server starve the agent.",
+        examples=[{"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "256Mi"}}],
     )
     heal: bool = Field(
         default=True,

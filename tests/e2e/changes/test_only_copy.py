@@ -44,7 +44,7 @@ def test_upgrade_with_new_volumes_resumes_while_a_temporary_replica_is_the_prima
 
 def test_rollout_to_a_larger_size_needs_quota_for_two_new_pods(deployment: Deployment[Any], kube: Kube) -> None:
     stack, pods, resources = deployment.stack, deployment.pod_uids(), SPECS["cache"]["resources"]
-    # The Pods request about 700m, mostly for the clients. The next steps add 250m for each instance's dry run.
+    # The Pods request about 860m, mostly for the clients. The next steps add 250m for each instance's dry run.
     allow_cpu_requests(kube, stack.namespace, "2500m")
     stack.merge(
         "cache", resources={**resources, "requests": {**resources["requests"], "cpu": "1200m"}}, restart="again"

@@ -114,7 +114,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 49e68cba48c6926f+3e85819f23c83e6d
+        valkeyctl/revision: 28f3b0f7bee775a9+1e4242825c90b4ff
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -387,7 +387,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:
@@ -571,7 +571,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 49e68cba48c6926f+3e85819f23c83e6d
+        valkeyctl/revision: 28f3b0f7bee775a9+1e4242825c90b4ff
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -844,7 +844,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

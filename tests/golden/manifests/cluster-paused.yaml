@@ -406,7 +406,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: a46be0bd8069c706+cb0b1caa5ccb808c
+        valkeyctl/revision: 8a396834d1ab2d84+48224a84f5dec122
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -681,7 +681,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

@@ -1214,7 +1214,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: 1f08e722fd96b148+135136e413b6c107
+        valkeyctl/revision: 3d61e100192d7693+a0ccb0061439a50d
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1526,7 +1526,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

@@ -365,7 +365,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: c8188c1edcd1551f+d812eef07bddf93b
+        valkeyctl/revision: 309040a804fff678+15c7a324775ff25e
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -636,7 +636,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:
@@ -817,7 +817,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: c8188c1edcd1551f+d812eef07bddf93b
+        valkeyctl/revision: 309040a804fff678+15c7a324775ff25e
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1088,7 +1088,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:
@@ -1269,7 +1269,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: c8188c1edcd1551f+d812eef07bddf93b
+        valkeyctl/revision: 309040a804fff678+15c7a324775ff25e
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1540,7 +1540,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

@@ -951,7 +951,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 8b609c0f76eb62cb+055f8ee9a27b436b
+        valkeyctl/revision: 0450f534ed4750ab+52d8fd1fd09dbea1
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1250,7 +1250,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:
@@ -1434,7 +1434,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 854a0a42014b9193+22fbb07a869034bb
+        valkeyctl/revision: 451b307d43635b18+1d37f9e4b9c18612
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1733,7 +1733,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

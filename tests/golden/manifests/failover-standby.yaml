@@ -775,7 +775,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 6d74f7bfda5efebf+a53633b71bfe1823
+        valkeyctl/revision: b58a2f84e2ceab75+5162c4d2a3f7e2d6
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1074,7 +1074,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

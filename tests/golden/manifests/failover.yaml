@@ -1592,7 +1592,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: b39262418c301a94+c7678ee6c76fdba7
+        valkeyctl/revision: 55fd62e1d99c9aca+7095e6dc400abc69
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1913,7 +1913,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

@@ -770,7 +770,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: c39335c5d9607097+ca402c6cb7f71a2d
+        valkeyctl/revision: 6e8128a819e2cbe7+a00c01db5d794608
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -1065,7 +1065,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

@@ -994,7 +994,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 6984aaa92c879dd3+fbb1857460efb0e4
+        valkeyctl/revision: 59dd89aa1958d8ec+36c1d9a95cb1d062
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1289,7 +1289,7 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 10m
+            cpu: 50m
             memory: 64Mi
         restartPolicy: Always
         securityContext:

@@ -39,6 +39,13 @@ def test_empty_instance_gets_defaults() -> None:
     assert settings.instances == {"sessions": ClusterArgs(connection=settings.connection)}
 
 
+def test_fork_cannot_take_most_of_the_agents_cpu_time_by_default() -> None:
+    """On a busy node, the containers of a Pod share its CPU time in proportion to their requests."""
+    args = ClusterArgs()
+    agent, server = (int(str(each.resources.requests.cpu).removesuffix("m")) for each in (args.agent, args))
+    assert 2 * agent >= server
+
+
 def test_values_are_normalized() -> None:
     spec = {
         "slots": {"1": "0-99", "0": "101-16383", "2": 100},
