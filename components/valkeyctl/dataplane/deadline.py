@@ -15,7 +15,7 @@ from enum import Enum, auto
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import Absent, ObservedServer, Unreachable, View
+from valkeyctl.dataplane.view import Absent, ObservedServer, ReplicaLink, Unreachable, View
 
 #: How many attempts at a load or a full synchronization count as progress. Further attempts indicate a loop.
 MAX_TRANSFER_ATTEMPTS = 3
@@ -44,6 +44,24 @@ class Milestone(Enum):
 
 
 @dataclass
+class _FullSyncs:
+    """The full syncs that one replica was seen to begin. `received_bytes` is None between two of them."""
+
+    begun: int = 0
+    received_bytes: int | None = None
+    is_failing: bool = False
+
+    def observe(self, link: ReplicaLink) -> None:
+        is_new = self.received_bytes is None or link.received_bytes < self.received_bytes
+        if link.syncing and is_new:
+            self.begun += 1
+            self.is_failing = self.begun > MAX_TRANSFER_ATTEMPTS
+        elif link.up:
+            self.is_failing = False
+        self.received_bytes = link.received_bytes if link.syncing else None
+
+
+@dataclass
 class Deadline:
     """A monotonic time `at`, which progress postpones to `stall_timeout_s` seconds from then."""
 
@@ -52,6 +70,7 @@ class Deadline:
     _best: dict[tuple[Hashable, Milestone], int] = field(default_factory=dict[tuple[Hashable, Milestone], int])
     _restarts: Counter[tuple[Member, Milestone]] = field(default_factory=Counter[tuple[Member, Milestone]])
     _owned: dict[int, SlotSet] = field(default_factory=dict[int, SlotSet])
+    _syncs: dict[Member, _FullSyncs] = field(default_factory=dict[Member, _FullSyncs])
 
     @classmethod
     def after(cls, stall_timeout_s: float) -> Deadline:
@@ -73,11 +92,17 @@ class Deadline:
         """The summary for the error of an operation that this deadline ends."""
         return f"timed out after {self.stall_timeout_s:g} s without progress"
 
+    @property
+    def failing_syncs(self) -> list[Member]:
+        """The replicas that are still not in sync after `MAX_TRANSFER_ATTEMPTS` full syncs."""
+        return sorted(member for member, syncs in self._syncs.items() if syncs.is_failing)
+
     def restart(self) -> None:
         """Start the timer again, and let every milestone count again, for a further reconcile after a long step."""
         self.at = time.monotonic() + self.stall_timeout_s
         self._best.clear()
         self._restarts.clear()
+        self._syncs.clear()
 
     def record(self, subject: Hashable, milestone: Milestone, value: int = 0) -> None:
         """Extend the deadline unless `subject` has reached `milestone` with at least this value before. Idempotent."""
@@ -92,6 +117,7 @@ class Deadline:
         Only a member's first replacement counts, because a Pod may come back outdated every time.
         """
         for member in members:
+            self._syncs.pop(member, None)
             if (member, Milestone.POD_REMOVED) not in self._best:
                 for milestone in Milestone:
                     self._best.pop((member, milestone), None)
@@ -112,9 +138,13 @@ class Deadline:
                     self._record_transfer(member, milestone, outcome.loaded_bytes)
                 continue
             self.record(member, Milestone.RESPONDING)
-            if outcome.link is not None and outcome.link.syncing:
+            if outcome.link is None:
+                self._syncs.pop(member, None)
+                continue
+            self._syncs.setdefault(member, _FullSyncs()).observe(outcome.link)
+            if outcome.link.syncing:
                 self._record_transfer(member, Milestone.DATA_RECEIVED, outcome.link.received_bytes)
-            elif outcome.link is not None and outcome.link.up:
+            elif outcome.link.up:
                 self.record(member, Milestone.IN_SYNC)
 
     def _record_transfer(self, member: Member, milestone: Milestone, size: int) -> None:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
-from valkeyctl.dataplane.model import join_names, pod_name
+from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import Phase, View
@@ -35,6 +35,7 @@ from valkeyctl.operations.auth import secret_distribution
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.memory.servers import read_servers
+from valkeyctl.operations.memory.stall import FAILING_SYNC_REMEDY, describe_failing_syncs
 from valkeyctl.operations.output.progress import ProgressReporter
 from valkeyctl.operations.pods.repair import (
     label_temporary_pods,
@@ -46,7 +47,7 @@ from valkeyctl.operations.pods.zones import record_zones
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.release import read_release, release_after_update
 from valkeyctl.operations.resize.execute import Resizer
-from valkeyctl.operations.resize.plan import needs_only_resize, plan_resize
+from valkeyctl.operations.resize.plan import Resize, needs_only_resize, plan_headroom, plan_resize
 from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.extra_copy import (
     ExtraPods,
@@ -80,8 +81,10 @@ def pass_through_interim_spec(topology: Topology, context: UpdateContext, discov
     current = with_remaining_replicas(desired, context.api, context.previous)
     volumes = VolumeReplacer(discovery, desired.volumes)
     pods = volumes.read_pods(desired.members)
-    if any(needs_only_resize(pod, desired.workload_revision) for pod in pods):
-        _resize_in_place(replace(topology, desired=current), context)
+    temporary = read_pod_states(discovery, current.temporary_members) if current.temporary_members else []
+    headroom = plan_headroom(discovery, [*pods, *temporary], desired.workload_revision)
+    if headroom or any(needs_only_resize(pod, desired.workload_revision) for pod in pods):
+        _resize_in_place(replace(topology, desired=current), context, headroom)
         pods = volumes.read_pods(desired.members)
     interim = interim_spec(desired, pods, formed=context.formed, is_resumed=bool(current.temporary_members))
     if current.has_extra_copy:
@@ -123,8 +126,8 @@ def _stage(topology: Topology, context: UpdateContext) -> Generator[AnyUpdater]:
     context.previous = read_status(context.api, desired.namespace, desired.instance)
 
 
-def _resize_in_place(topology: Topology, context: UpdateContext) -> None:
-    """Resize the Pods that need nothing else. The rollout replaces those that remain outdated (ADR 33)."""
+def _resize_in_place(topology: Topology, context: UpdateContext, headroom: Mapping[Member, Resize]) -> None:
+    """Resize the Pods that need nothing else or `headroom`. The rollout replaces those that stay outdated (ADR 33)."""
     desired = topology.desired
     with _stage(topology, context) as updater:
         session = updater.session
@@ -134,7 +137,7 @@ def _resize_in_place(topology: Topology, context: UpdateContext) -> None:
         if plan.resizes:
             prepare_lower_limit(session, context)
         with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
-            Resizer(desired, session.discovery, pool, updater).run(plan)
+            Resizer(desired, session.discovery, pool, updater).run(replace(plan, resizes={**headroom, **plan.resizes}))
         if plan.resizes:
             check_fallback_from_resize(desired, context.api, read_pod_states(session.discovery, desired.members))
     context.reporter.deadline.restart()
@@ -269,6 +272,9 @@ def record_new_warnings(recorder: EventRecorder, previous: DesiredState | None, 
 def report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: ProgressReporter) -> ValkeyctlError:
     """Record the failure in the status, and return the error to show to the user."""
     pods = updater.watch.read_pods(updater.session.spec.all_members)
+    if isinstance(error, DeadlineExceededError) and (failing := reporter.deadline.failing_syncs):
+        error.cause = "; ".join(filter(None, (error.cause, describe_failing_syncs(failing))))
+        error.remedy = FAILING_SYNC_REMEDY
     view = getattr(error, "view", None)
     if isinstance(view, View | ReplicationView):
         pods = mark_served_data(pods, view.outcomes.values())

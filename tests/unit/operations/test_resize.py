@@ -18,7 +18,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.api.client import connect
-from valkeyctl.kube.labels import WorkloadKind
+from valkeyctl.kube.labels import REVISION_ANNOTATION, WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.resize import announce_memory_limits
 from valkeyctl.kube.pods.size import server_container, server_status
@@ -30,7 +30,7 @@ from valkeyctl.operations.memory.servers import ServerMemory
 from valkeyctl.operations.preflight.immutable import refuse_unsafe
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.resize import execute
-from valkeyctl.operations.resize.plan import ResizePlan, in_rounds, plan_resize
+from valkeyctl.operations.resize.plan import ResizePlan, in_rounds, plan_headroom, plan_resize
 from valkeyctl.operations.rollout.interim import check_fallback_from_resize
 
 REVISIONS = "/apis/apps/v1/namespaces/valkey/controllerrevisions"
@@ -297,3 +297,24 @@ def test_only_copy_needs_consent_only_if_it_cannot_be_resized(world: World) -> N
     world.fake.fault = lambda _, path: 403 if "/resize" in path else None
     with pytest.raises(ChangeRefusedError, match="lose all data"):
         refuse_unsafe(change, None)
+
+
+def test_replica_that_cannot_sync_does_not_prevent_more_memory(world: World) -> None:
+    world.declare(512)
+    assert world.plan(ready=False).resizes.keys() == set(MEMBERS)
+
+
+@pytest.mark.parametrize("revision", ["other+256", "0123456789abcdef"])
+@pytest.mark.parametrize(("limit", "is_stuck", "expected"), [(512, True, 512), (512, False, 256), (128, True, 256)])
+def test_stuck_rollout_gives_the_old_primary_more_memory(
+    world: World, revision: str, limit: int, expected: int, *, is_stuck: bool
+) -> None:
+    world.manifest(PRIMARY)["metadata"]["annotations"][REVISION_ANNOTATION] = revision
+    world.declare(limit)
+    pods = [replace(state, ready=state.member == PRIMARY or not is_stuck) for state in world.pods()]
+    plan = ResizePlan(plan_headroom(world.discovery, pods, world.revision))
+    desired = AssignmentInputs(replicas=1, memory_limit=limit * MIB)
+    execute.Resizer(desired, world.discovery, Mock(ConnectionPool), world, world).run(plan)
+    assert world.limits_mib(PRIMARY) == (expected, 256)
+    assert PRIMARY in world.outdated()
+    assert not plan_headroom(world.discovery, pods, world.revision)

@@ -110,7 +110,8 @@ class Resizer:
             return True  # Its successor has the new size.
         status = resize_status(pod, resize.size)
         if status.phase is ResizePhase.DONE:
-            mark_resized(self.discovery.api, resize.pod, resize.workload)
+            if not resize.stays_outdated:
+                mark_resized(self.discovery.api, resize.pod, resize.workload)
             self._resized.append(resize.pod.member)
             return True
         if waited_s < KUBELET_TIMEOUTS_S[status.phase]:

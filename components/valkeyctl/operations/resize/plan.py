@@ -36,12 +36,16 @@ from valkeyctl.operations.rollout.model import Pods
 
 @dataclass(frozen=True)
 class Resize:
-    """The resize of one Pod to `size`. `manifest` and `workload` are the Pod and its workload before that."""
+    """The resize of one Pod to `size`. `manifest` and `workload` are the Pod and its workload before that.
+
+    `stays_outdated` means that the Pod differs in more than its size, so the rollout still replaces it.
+    """
 
     pod: PodState
     manifest: Object
     workload: Object
     size: Size
+    stays_outdated: bool = False
 
     @property
     def lower_limit(self) -> int | None:
@@ -92,9 +96,38 @@ def describe_obstacles(obstacles: Mapping[Member, str]) -> tuple[str, ...]:
 
 def needs_only_resize(pod: PodState, revision: str) -> bool:
     """Return whether a Pod runs a server, and nothing but its size differs from the spec with this revision. Pure."""
-    is_running = pod.server_running and not pod.terminating and pod.reason != NODE_LOST
     has_other_change = pod.volume_change is not None or bool(pod.changed_images)
-    return is_running and not has_other_change and differs_only_in_size(pod.revision, revision)
+    return _is_running(pod) and not has_other_change and differs_only_in_size(pod.revision, revision)
+
+
+def _is_running(pod: PodState) -> bool:
+    return pod.server_running and not pod.terminating and pod.reason != NODE_LOST
+
+
+def plan_headroom(discovery: MemberDiscovery, pods: Iterable[PodState], revision: str) -> dict[Member, Resize]:
+    """Return the resizes that give the higher memory limit of `revision` to the Pods that a stuck rollout has left.
+
+    A primary is replaced last, but needs that memory to serve the full syncs before. Sends no request unless the shard
+    of such a Pod has a running server that is not Ready. Raises KubeError.
+    """
+    running = [pod for pod in pods if _is_running(pod) and pod.template_revision == revision]
+    outdated = [pod for pod in running if pod.revision != revision and not needs_only_resize(pod, revision)]
+    waiting_shards = {pod.member.shard for pod in running if not pod.ready}
+    if not any(pod.member.shard in waiting_shards for pod in outdated):
+        return {}
+    manifests = {pod["metadata"]["uid"]: pod for pod in discovery.pods()}
+    workloads = {name_of(workload): workload for workload in discovery.workloads()}
+    resizes: dict[Member, Resize] = {}
+    for pod in outdated:
+        if pod.uid not in manifests or pod.workload not in workloads or pod.workload_kind is WorkloadKind.DEPLOYMENT:
+            continue
+        manifest = manifests[pod.uid]
+        wanted = size_of(server_container(template_of(workloads[pod.workload])))
+        limit = memory_limit_of(wanted)
+        if limit and is_lower(limits_of(manifest).actual, limit) and not _needs_restart(manifest):
+            size = {kind: {"memory": amounts["memory"]} for kind, amounts in wanted.items()}
+            resizes[pod.member] = Resize(pod, manifest, workloads[pod.workload], size, stays_outdated=True)
+    return resizes
 
 
 def plan_resize(discovery: MemberDiscovery, pods: Iterable[PodState], revision: str, size: Size) -> ResizePlan:

@@ -162,7 +162,7 @@ class PodReplacer:
         self._stranded = StrandedPodRemover(self.api, self.operation)
         self._dns = DnsExpiry(self.reporter.deadline)
         desired = self.session.desired
-        self._room = RoomWatch(desired)
+        self.room = RoomWatch(desired)
         self._volumes = VolumeReplacer(self.discovery, desired.volumes, self.operation, desired.temporary_members)
 
     @property
@@ -190,7 +190,7 @@ class PodReplacer:
         ]
         self._volumes.repair(self.pods)
         announce_memory_limits(self.api, self.pods)
-        self._room.check(self.pods)
+        self.room.check(self.pods)
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
         if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in self.pods):

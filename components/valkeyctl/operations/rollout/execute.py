@@ -78,6 +78,8 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         self._replacer.poll(members_missing=bool(view.missing))
         if any(map(may_be_stranded, self._replacer.pods)):
             self._replacer.replace_stranded(self._observed(spec, view))
+        if self._extra and (failing := self._replacer.reporter.deadline.failing_syncs):
+            self._replacer.room.check_syncs(failing, self._observed(spec, view), rollout_pods(self._replacer.pods))
         planned = self._plan(spec, view)
         if isinstance(planned, Done) or not self._replacer.outdated:
             return planned

@@ -28,9 +28,11 @@ from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.pods.workloads import name_of, scale, shard_of
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.secrets import read_certificates
+from valkeyctl.operations.memory.stall import describe_failing_syncs
 from valkeyctl.operations.pods.watch import PodStartDeadline
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.rollout.interim import create_temporary_claims, is_due, with_extra_copy
+from valkeyctl.operations.rollout.model import ObservedInstance, Pods, copy_flaw
 
 NO_ROOM_TIMEOUT_S = 15.0
 """Seconds for which the scheduler or admission may reject a Pod before the rollout gives up the extra copies."""
@@ -138,7 +140,7 @@ class RoomWatch:
 
     def check(self, pods: Sequence[PodState]) -> None:
         """Raise NoRoomError if one of the instance's `pods` has lacked room for too long."""
-        if not self.desired.has_extra_copy or self.desired.extra_copy is ExtraCopyMode.REQUIRED:
+        if not self._has_optional_copies:
             return
         now = self.clock.now()
         waiting = list(_waiting_for_room(pods))
@@ -146,6 +148,24 @@ class RoomWatch:
         for pod, timeout_s in waiting:
             if now - self._since[pod.member] >= timeout_s:
                 raise NoRoomError.because(_cause([pod]))
+
+    def check_syncs(self, failing: Sequence[Member], instance: ObservedInstance, pods: Pods) -> None:
+        """Raise NoRoomError for the `failing` full syncs, unless an extra copy may be a shard's last good one.
+
+        The memory guard lets writes wait long only for a shard's only replica (ADR 30). An extra copy that is in sync
+        can therefore also be the reason why a permanent member fails.
+        """
+        if not failing or not self._has_optional_copies:
+            return
+        remaining = (member for member in pods if member.ordinal != EXTRA_ORDINAL)
+        covered = {member.shard for member in remaining if copy_flaw(instance, pods, member) is None}
+        shards = (instance.shards[member.shard] for member in self.desired.extra_members)
+        if all(shard.index in covered or shard.takes_no_writes for shard in shards):
+            raise NoRoomError.because(describe_failing_syncs(failing))
+
+    @property
+    def _has_optional_copies(self) -> bool:
+        return self.desired.has_extra_copy and self.desired.extra_copy is not ExtraCopyMode.REQUIRED
 
 
 def _waiting_for_room(pods: Sequence[PodState]) -> Iterator[tuple[PodState, float]]:
