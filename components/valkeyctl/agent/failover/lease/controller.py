@@ -16,7 +16,7 @@ from valkeyctl.agent.failover.lease.fencing import (
     PersistentState,
 )
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseWrite
-from valkeyctl.agent.failover.lease.peers import PROBE_TIMEOUT_S, LeasePeers
+from valkeyctl.agent.failover.lease.peers import PEER_TIMEOUT_S, PROBE_TIMEOUT_S, LeasePeers
 from valkeyctl.agent.failover.lease.state import (
     Action,
     AllowWritesUntil,
@@ -62,15 +62,26 @@ SWITCHOVER_RETRY_S = 15.0
 """Seconds before a failed switchover is retried."""
 URGENT_RETRY_S = 3.0
 """The same for a primary that rejects writes anyway, so that another attempt delays no client."""
+MAX_GRANT_TIMEOUT_S = 2.5
+"""The longest wait for failsafe grants, in seconds."""
 MAX_WRITABLE_S = 1e9
 SOURCE = "lease"
+
+
+def _grant_timeout_s(state: LeaseState) -> float:
+    """Return the seconds to wait for failsafe grants. While renewals still succeed, the wait must not delay them."""
+    depends_on_grants = state.now - state.renewed_at > state.timing.soft_s
+    if not depends_on_grants:
+        return PEER_TIMEOUT_S
+    return max(PEER_TIMEOUT_S, min(MAX_GRANT_TIMEOUT_S, state.remaining_s / 2))
 
 
 class LeaseController(Routing):
     """The HA loop of one member.
 
     `run_pass` and `enforce_deadline` each run on their own thread; `handle_peer_status` may be called from any thread.
-    Only a switchover waits for the API server, briefly. Requests to servers and peers time out after about a second.
+    Only a switchover waits for the API server, briefly. Requests to servers and peers time out after about a second,
+    except those for failsafe grants.
     """
 
     def __init__(
@@ -318,7 +329,8 @@ class LeaseController(Routing):
 
     def _query_peers(self, lease_state: LeaseState, failsafe_s: float = 0.0) -> Mapping[Member, LeaseSection]:
         own = replace(self._status(self._monitor.state), failsafe_request_s=failsafe_s)
-        statuses = self._peers.query(own, lease_state.others)
+        timeout_s = _grant_timeout_s(lease_state) if failsafe_s else PEER_TIMEOUT_S
+        statuses = self._peers.query(own, lease_state.others, timeout_s)
         for retired in (status.identity for status in statuses.values() if status.retired):
             with self.fence.lock:
                 self._retired = retired

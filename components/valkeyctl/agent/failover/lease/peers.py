@@ -47,11 +47,13 @@ class LeasePeers:
         self._refresh = threading.Event()
         self._known_addresses: tuple[dict[Member, str], dict[Member, str]] = ({}, {})
 
-    def query(self, own: LeaseSection, members: frozenset[Member]) -> Mapping[Member, LeaseSection]:
+    def query(
+        self, own: LeaseSection, members: frozenset[Member], timeout_s: float = PEER_TIMEOUT_S
+    ) -> Mapping[Member, LeaseSection]:
         """Send the status `own` to `members` in parallel and return their statuses, omitting those that time out."""
         self._update_addresses()
         self._sent_status = MemberStatus(own.member, lease=own)
-        statuses = self._agents.query(members, PEER_TIMEOUT_S)
+        statuses = self._agents.query(members, timeout_s)
         if len(statuses) < len(members):
             self._refresh.set()
         return {member: status.lease for member, status in statuses.items() if status.lease is not None}

@@ -14,6 +14,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.lease.controller import LeaseController
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, PersistentState, Timing
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
+from valkeyctl.agent.failover.lease.peers import PEER_TIMEOUT_S
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.agent.server.client import Command, Reply
@@ -153,7 +154,9 @@ class Peers:
     world: World
     member: Member
 
-    def query(self, own: LeaseSection, members: frozenset[Member]) -> Mapping[Member, LeaseSection]:
+    def query(
+        self, own: LeaseSection, members: frozenset[Member], timeout_s: float = PEER_TIMEOUT_S
+    ) -> Mapping[Member, LeaseSection]:
         """Exchange `LeaseSection` with the reachable `members`, and return their replies."""
         self.world.pause(self.member)
         replies: dict[Member, LeaseSection] = {}
@@ -162,7 +165,9 @@ class Peers:
             if other is not None and other.awake and not other.busy and self.world.reaches(self.member, member):
                 replies[member] = over_the_wire(other.controller.handle_peer_status(over_the_wire(own)))
         self.world.pause(self.member)
-        return replies
+        if self.world.peer_delay_s:
+            self.world.pass_time(min(self.world.peer_delay_s, timeout_s), frozen=self.member)
+        return replies if self.world.peer_delay_s < timeout_s else {}
 
     def connect_to(self, member: Member, _timeout_s: float = 0.0) -> Link:
         server = self.world.servers.get(member)

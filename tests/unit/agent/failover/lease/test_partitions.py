@@ -18,6 +18,16 @@ def test_failsafe_keeps_primary_during_api_outage(world: World, without_api: set
     assert (world.primary, world.longest_gap_s) == (ZERO, 0.0), world.logs()
 
 
+def test_failsafe_waits_for_slow_grants(world: World) -> None:
+    """All members rewrite their AOF at about the same time, which can slow their agents down for many seconds."""
+    world.longest_gap_s = 0.0
+    world.cut_from_api |= {ZERO, ONE, TWO}
+    world.run(15.0)
+    world.peer_delay_s = 1.5
+    world.run(30.0)
+    assert (world.primary, world.longest_gap_s) == (ZERO, 0.0), world.logs()
+
+
 def test_primary_stops_writes_if_one_failsafe_grant_is_missing(world: World) -> None:
     world.cut_from_api |= {ZERO, ONE, TWO}
     world.freeze_agent(TWO, 60.0)

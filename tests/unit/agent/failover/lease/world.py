@@ -77,6 +77,7 @@ class World:
         self.due: list[tuple[float, Callable[[], None]]] = []
         self.delayed: list[tuple[float, dict[str, Any]]] = []
         self.cut_from_api: set[Member] = set()
+        self.peer_delay_s = 0.0
         self.cuts: set[frozenset[Member]] = set()
         self.busy: set[Member] = set()
         self.full: set[Member] = set()
