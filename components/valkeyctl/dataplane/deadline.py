@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import Member, Spec, join_names
 from valkeyctl.dataplane.view import Absent, ObservedServer, ReplicaLink, Unreachable, View
 
 #: How many attempts at a load or a full synchronization count as progress. Further attempts indicate a loop.
@@ -172,3 +172,9 @@ class Deadline:
             for slot in node.migrating:
                 if slot in node.slots:
                     self.record(slot, Milestone.KEYS_MIGRATED, -node.open_slot_keys.get(slot, 0))
+
+
+def describe_failing_syncs(members: Iterable[Member]) -> str:
+    """Return the cause to report for the replicas in `Deadline.failing_syncs`. Pure."""
+    names = join_names([str(member) for member in members])
+    return f"the full sync of {names} keeps failing, as when a primary lacks the memory for it under heavy writes"

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.deadline import Deadline, describe_failing_syncs
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
@@ -35,7 +35,7 @@ from valkeyctl.operations.auth import secret_distribution
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.memory.servers import read_servers
-from valkeyctl.operations.memory.stall import FAILING_SYNC_REMEDY, describe_failing_syncs
+from valkeyctl.operations.memory.stall import FAILING_SYNC_REMEDY
 from valkeyctl.operations.output.progress import ProgressReporter
 from valkeyctl.operations.pods.repair import (
     label_temporary_pods,

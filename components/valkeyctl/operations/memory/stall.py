@@ -1,9 +1,9 @@
-"""The estimate of how long writes would wait in a full sync, and the messages for one that keeps failing (ADR 0030)."""
+"""The estimate of how long writes would wait in a full sync, and the remedy for one that keeps failing (ADR 0030)."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import cast
@@ -21,7 +21,7 @@ from valkeyctl.dataplane.memory_budget import (
     limit_for_fork,
     without_loan,
 )
-from valkeyctl.dataplane.model import Member, join_names
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -92,12 +92,6 @@ def describe_stall(loads: Mapping[Member, WriteLoad], limits: Mapping[Member, in
         "that long, as while another replica is in sync. To avoid that, set "
         f"`resources.limits.memory` to {format_limit(needed)} and `config.maxmemory` to {load.memory.limit // MIB}mb"
     )
-
-
-def describe_failing_syncs(members: Iterable[Member]) -> str:
-    """Return the cause to report for the replicas in `Deadline.failing_syncs`. Pure."""
-    names = join_names([str(member) for member in members])
-    return f"the full sync of {names} keeps failing, as when a primary lacks the memory for it under heavy writes"
 
 
 def stall_warning(discovery: MemberDiscovery, dialer: Dialer) -> str:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.connection.tls import verify_certificates
-from valkeyctl.dataplane.deadline import Deadline, Milestone
+from valkeyctl.dataplane.deadline import Deadline, Milestone, describe_failing_syncs
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
@@ -28,7 +28,6 @@ from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.pods.workloads import name_of, scale, shard_of
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.secrets import read_certificates
-from valkeyctl.operations.memory.stall import describe_failing_syncs
 from valkeyctl.operations.pods.watch import PodStartDeadline
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.rollout.interim import create_temporary_claims, is_due, with_extra_copy
