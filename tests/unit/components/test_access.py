@@ -35,7 +35,7 @@ def test_cluster_gets_a_service_for_each_member() -> None:
     }
     program = deploy("cluster", access, tls=TLS)
     services = exposed(program)
-    assert sorted(services) == [f"t-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
+    assert sorted(services) == [f"t-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(3)]
     annotations, spec = services["t-s1-1"]["metadata"]["annotations"], services["t-s1-1"]["spec"]
     assert annotations["example.com/address"] == "ip-t-s1-1"
     assert annotations["external-dns.alpha.kubernetes.io/hostname"] == "t-s1-1.example.com"

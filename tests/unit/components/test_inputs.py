@@ -188,7 +188,7 @@ def test_two_components_share_one_model() -> None:
         ValkeyCluster("two", ClusterArgs(persistence=storage))
 
     sizes = [claim.inputs["spec"]["resources"]["requests"] for claim in record(run).of("PersistentVolumeClaim")]
-    assert sizes == [{"storage": "2Gi"}] * 8
+    assert sizes == [{"storage": "2Gi"}] * 12
 
 
 def test_reading_an_output_from_a_model_is_refused() -> None:

@@ -129,7 +129,7 @@ def test_change_replaces_pods_only_if_needed_and_no_resource(architecture: str, 
     ("architecture", "change", "deleted"),
     [
         ("cluster", {"auth": {"passwordSecret": {"name": "mine"}}}, {"Password sessions-auth"}),
-        ("cluster", {"replicas": 0}, {f"PersistentVolumeClaim data-sessions-s{shard}-1" for shard in range(3)}),
+        ("cluster", {"replicas": 1}, {f"PersistentVolumeClaim data-sessions-s{shard}-2" for shard in range(3)}),
         ("failover", {"replicas": 1}, {"PersistentVolumeClaim data-sessions-s0-2"}),
     ],
 )

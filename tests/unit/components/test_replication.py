@@ -98,8 +98,8 @@ def test_lease_duration_reaches_containers_and_primary_assignment(
 @pytest.mark.parametrize(
     ("args", "min_replicas", "lag_s"),
     [
-        ({}, 0, 5),
-        ({"replicas": 2}, 1, 5),
+        ({}, 1, 5),
+        ({"replicas": 1}, 0, 5),
         ({"replicas": 2, "automatic_failover": AutomaticFailover(lease_duration_s=60)}, 1, 10),
         ({"replicas": 2, "automatic_failover": AutomaticFailover(lease_duration_s=5)}, 1, 2),
         ({"replicas": 2, "automatic_failover": False}, 0, 10),

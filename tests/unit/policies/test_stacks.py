@@ -157,10 +157,10 @@ def test_small_volume_violates_prod_until_it_has_the_size_in_the_warning(
     monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
     ((_, level, message),) = volume_violations("16Gi")
     assert level == "mandatory"
-    assert "17204Mi" in message
-    assert volume_violations("17Gi") == []
+    assert "17558Mi" in message
+    assert volume_violations("18Gi") == []
     (warning,) = warnings
-    assert "at least 17Gi" in warning
+    assert "at least 18Gi" in warning
 
 
 def test_documented_scale_in_passes_with_the_documented_exceptions() -> None:

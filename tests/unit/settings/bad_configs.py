@@ -191,7 +191,7 @@ BAD: dict[str, Bad] = {
         {"primaries": {"3": 0}}, ".primaries.3 = 0: no such shard; the 3 shards are numbered 0 to 2"
     ),
     "primary ordinal above replicas": _bad(
-        {"primaries": {"0": 2}}, ".primaries.0 = 2: no such member; the ordinal must be 0 to 1"
+        {"replicas": 1, "primaries": {"0": 2}}, ".primaries.0 = 2: no such member; the ordinal must be 0 to 1"
     ),
     "blank restart token": _bad(
         {"restart": " "},
@@ -356,7 +356,7 @@ BAD: dict[str, Bad] = {
         '.config.cluster-node-timeout = "100": must be 1000 to 120000 milliseconds',
     ),
     "min-replicas-to-write above replicas": _bad(
-        {"config": {"min-replicas-to-write": 2}},
+        {"replicas": 1, "config": {"min-replicas-to-write": 2}},
         '.config.min-replicas-to-write = "2": would reject every write, because each primary has 1 replica',
     ),
     # Memory and resources.
@@ -488,7 +488,7 @@ BAD: dict[str, Bad] = {
     ),
     # Members.
     "replica with too many replicas": _replica({"replicas": 6}, ".replicas = 6: must be 0 to 5"),
-    "primary out of range": _replica({"primary": 2}, ".primary = 2: no such member; the ordinal must be 0 to 1"),
+    "primary out of range": _replica({"primary": 3}, ".primary = 3: no such member; the ordinal must be 0 to 2"),
     "primary as a Pod name": _replica(
         {"primary": "sessions-s0-1"}, '.primary = "sessions-s0-1": must be a Pod ordinal, starting at 0'
     ),
@@ -517,7 +517,7 @@ BAD: dict[str, Bad] = {
         "remove one",
     ),
     "minReplicasToWrite above replicas": _replica(
-        {"minReplicasToWrite": 2},
+        {"replicas": 1, "minReplicasToWrite": 2},
         ".minReplicasToWrite = 2: would reject every write, because each primary has 1 replica",
     ),
     "zero maximum lag": _replica(
