@@ -77,10 +77,12 @@ VOLUME = "has-volume"
 USERS = "users.json"
 """The key of the ConfigMap that lists the ACL users, as `UserSpec` records."""
 
-_BASE, _LIVE = "base.conf", LIVE
+_BASE = "base.conf"
+_LIVE = LIVE
 _ISOLATED = "isolated"
 _ASSUMED_LIMIT = "assumed-memory-limit"
-_ACTUAL_LIMIT, _MAXMEMORY_CAP = "memory-limit", "maxmemory-cap"
+_ACTUAL_LIMIT = "memory-limit"
+_MAXMEMORY_CAP = "maxmemory-cap"
 SERVER_USERS = (DEFAULT, *INSTANCE_USERS)
 """The users whose passwords `AppliedConfig` stores. `DEFAULT` is first, so it is up to date once the others are."""
 BLOCKED_USER = "replication-blocked"

@@ -18,8 +18,10 @@ from valkeyctl.kube.labels import FAILOVER
 
 RELEASE_MS = 100
 """What remains of a pause that is ended early. It leaves the time to restore a longer pause of another caller."""
-SENTINEL_RESET_S, RECONNECT_S = 0.5, 1.0
-"""Seconds between closing the Sentinels' connections during a pause, and between attempts to connect."""
+SENTINEL_RESET_S = 0.5
+"""Seconds between closing the Sentinels' connections during a pause."""
+RECONNECT_S = 1.0
+"""Seconds between attempts to connect."""
 
 
 class Upstream(Protocol):

@@ -45,7 +45,8 @@ WAIT_S = 300.0
 CATCH_UP_S = 10.0
 #: The snapshots of a shard that must end early before it is copied key by key. One can be due to a restart.
 SNAPSHOT_ATTEMPTS = 2
-_FIRST_RETRY_S, _MAX_RETRY_S = 0.5, 15.0
+_FIRST_RETRY_S = 0.5
+_MAX_RETRY_S = 15.0
 _POLL_S = 0.05
 
 

@@ -20,10 +20,13 @@ from valkeyctl.dataplane.info import keys_by_database
 _FOOTER = struct.Struct("<HQ")
 """The RDB version and the checksum at the end of a payload."""
 _FIRST_VALKEY_VERSION = 80
-_EXPIRY_MS, _SELECT, _EOF = b"\xfc", b"\xfe", b"\xff"
+_EXPIRY_MS = b"\xfc"
+_SELECT = b"\xfe"
+_EOF = b"\xff"
 _NO_CHECKSUM = bytes(8)
 """The checksum that a server does not verify. The manifest has the file's SHA-256 checksum."""
-_SHORT_LENGTHS, _LENGTH_OF_32_BITS = 64, b"\x80"
+_SHORT_LENGTHS = 64
+_LENGTH_OF_32_BITS = b"\x80"
 
 
 class SeenKeys:

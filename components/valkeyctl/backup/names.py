@@ -7,13 +7,16 @@ SAFETY_SUFFIX = "-before-restore"
 NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 
 #: The environment variable with the percentage by which a backup may be smaller than its predecessor, and its default.
-SHRINK_VARIABLE, MAX_SHRINK_PERCENT = "BACKUP_MAX_SHRINK_PERCENT", 50
+SHRINK_VARIABLE = "BACKUP_MAX_SHRINK_PERCENT"
+MAX_SHRINK_PERCENT = 50
 #: The environment variable that makes a Job record a successful verification in the instance's status.
 RECORD_VARIABLE = "BACKUP_RECORD_VERIFICATION"
 #: The environment variables with an access key, which are also the default keys of `credentialsSecret`.
-KEY_ID_VARIABLE, SECRET_KEY_VARIABLE = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"
+KEY_ID_VARIABLE = "AWS_ACCESS_KEY_ID"
+SECRET_KEY_VARIABLE = "AWS_SECRET_ACCESS_KEY"  # noqa: S105 - a name
 #: The default keys of `credentialsSecret` for Azure Blob Storage and Google Cloud Storage.
-AZURE_KEY, GCS_KEY = "AZURE_STORAGE_KEY", "key.json"
+AZURE_KEY = "AZURE_STORAGE_KEY"
+GCS_KEY = "key.json"
 
 
 def storage_url(root: str, path: str | None, namespace: str, instance: str) -> str:

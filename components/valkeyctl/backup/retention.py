@@ -26,7 +26,8 @@ _OWN_FILE = re.compile(rf"({SHARD_FILE_PATTERN}|{re.escape(MANIFEST_FILE)})({re.
 #: Added to a Job's time limit, for its termination grace period and for clock skew between Kubernetes nodes.
 ABANDONED_MARGIN = timedelta(minutes=5)
 #: Smaller losses are the normal fluctuation of a nearly empty instance or shard.
-_MIN_LOST_KEYS, _MIN_LOST_BYTES = 10, 64 << 10
+_MIN_LOST_KEYS = 10
+_MIN_LOST_BYTES = 64 << 10
 
 
 @dataclass(frozen=True)

@@ -25,7 +25,9 @@ _MAX_STEPS_SHOWN = 8
 _PIPED_WIDTH = 160
 _MIB = 1 << 20
 #: Exit codes of `status --exit-code`.
-EXIT_READY, EXIT_NOT_READY, EXIT_UNKNOWN = 0, 1, 2
+EXIT_READY = 0
+EXIT_NOT_READY = 1
+EXIT_UNKNOWN = 2
 
 
 def print_overviews(results: Sequence[Overview], if_empty: str, *, clear: bool = False) -> None:

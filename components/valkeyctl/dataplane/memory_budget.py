@@ -47,8 +47,11 @@ LARGEST_VALUE_PERCENT = 5
 One client can hold a buffer of that size for each direction, and the allocator rounds both up by as much as a quarter.
 """
 # Valkey's own defaults. The budget never raises them.
-_VALKEY_QUERY_BUFFER, _VALKEY_BULK_LENGTH = 1024 * MIB, 512 * MIB
-_VALKEY_PUBSUB_HARD, _VALKEY_PUBSUB_SOFT, _VALKEY_PUBSUB_SOFT_S = 32 * MIB, 8 * MIB, 60
+_VALKEY_QUERY_BUFFER = 1024 * MIB
+_VALKEY_BULK_LENGTH = 512 * MIB
+_VALKEY_PUBSUB_HARD = 32 * MIB
+_VALKEY_PUBSUB_SOFT = 8 * MIB
+_VALKEY_PUBSUB_SOFT_S = 60
 _MIN_BACKLOG = 10 * MIB
 _MAX_RESERVE = 512 * MIB
 _LIMIT_STEP = 64 * MIB

@@ -19,7 +19,8 @@ from valkeyctl.kube.api.objects import Object, path_of, timestamp
 from valkeyctl.kube.labels import MANAGER
 from valkeyctl.kube.pods.workloads import name_of, shard_of
 
-NORMAL, WARNING = "Normal", "Warning"
+NORMAL = "Normal"
+WARNING = "Warning"
 #: The limit on step Events per `EventRecorder`. Without it, a cluster of 128 shards would flood the namespace.
 MAX_EVENTS = 64
 #: Up to this many shards, a phase is recorded for every shard. Above it, only for the first.

@@ -86,7 +86,9 @@ PASSWORD_VOLUME = "secret"  # noqa: S105 - a volume name
 #: The key of the password in a generated Secret for applications.
 PASSWORD_KEY = "password"  # noqa: S105 - a key in a Secret
 #: The other keys of a connection Secret that the agents update.
-URI_KEY, CA_KEY, SENTINEL_PASSWORD_KEY = "uri", "ca.crt", "sentinel.password"
+URI_KEY = "uri"
+CA_KEY = "ca.crt"
+SENTINEL_PASSWORD_KEY = "sentinel.password"  # noqa: S105 - a name
 #: The key of the desired-state ConfigMap that is "true" while a restore locks clients out.
 LOCKOUT_KEY = "lockout"
 #: The key of the status ConfigMap with the zones of the Kubernetes nodes. The agents mount it.
@@ -121,14 +123,16 @@ CONTAINER_KEYS = {
     NAMES_CONTAINER: "sentinel.",
 }
 #: The container of a backup, verify or bootstrap Job that runs `valkeyctl.backup`, and its optional sidecar.
-JOB_CONTAINER, SCRATCH_CONTAINER = "job", "scratch"
+JOB_CONTAINER = "job"
+SCRATCH_CONTAINER = "scratch"
 #: The init container that copies rclone for `JOB_CONTAINER`.
 RCLONE_CONTAINER = "rclone"
 #: Built-in container of a Job → the spec key of its image.
 JOB_IMAGE_KEYS = {JOB_CONTAINER: "agent.image", SCRATCH_CONTAINER: "image", RCLONE_CONTAINER: "rcloneImage"}
 #: The volume with the data files of a server, or the state of a Sentinel.
 DATA_VOLUME = "data"
-FIRST_BUS_PORT, BUS_PORTS = 20_000, 10_000
+FIRST_BUS_PORT = 20_000
+BUS_PORTS = 10_000
 #: The API version of cert-manager's Certificates and CertificateRequests.
 CERT_MANAGER_API = "cert-manager.io/v1"
 #: The name of this program as a field manager, EndpointSlice manager and Event source.
@@ -146,13 +150,16 @@ STALE_SECRET_REASON = "ConnectionSecretStale"  # noqa: S105 - not a password
 
 
 #: The architectures, which are the values of `COMPONENT_LABEL` on an instance's objects.
-CLUSTER, REPLICA, FAILOVER = "cluster", "replica", "failover"
+CLUSTER = "cluster"
+REPLICA = "replica"
+FAILOVER = "failover"
 #: The value of `COMPONENT_LABEL` on the objects of a Sentinel set.
 SENTINEL = "sentinel"
 #: The value of `NAME_LABEL` for Sentinels, so that the servers' Services and PodDisruptionBudget do not select them.
 SENTINEL_NAME = "valkey-sentinel"
 #: The values of `NAME_LABEL` and `COMPONENT_LABEL` on the Jobs that move data, which no selector of servers may match.
-JOB_NAME, JOB_COMPONENT = "valkey-backup", "backup"
+JOB_NAME = "valkey-backup"
+JOB_COMPONENT = "backup"
 
 
 def instance_labels(instance: str, architecture: str | None = CLUSTER) -> dict[str, str]:

@@ -83,7 +83,8 @@ _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
 _SHUTDOWN_DIRECTIVES = ("cluster-replica-no-failover", "shutdown-on-sigterm")
 """Directives applied before the Pods stop, so that no shutdown causes a failover. See `paused_directives`."""
-_SYNC_POLL_S, _MAX_SYNC_POLL_S = 0.05, 1.0
+_SYNC_POLL_S = 0.05
+_MAX_SYNC_POLL_S = 1.0
 _PREPARING = "preparing to pause: "
 _CANNOT_PAUSE = "cannot pause without risking data loss"
 

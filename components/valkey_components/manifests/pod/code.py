@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 #: Unbuffered output, isolated from PYTHON* variables, and no site-packages, which would only slow the start.
 PYTHON = ("python", "-u", "-I", "-S")
 #: The paths of the ConfigMap and of the copy in the installer.
-SOURCE_DIR, INSTALL_DIR = "/opt/valkey-source", "/opt/valkey-code"
+SOURCE_DIR = "/opt/valkey-source"
+INSTALL_DIR = "/opt/valkey-code"
 #: The path of the copy in a server or Sentinel container, which cannot write it.
 SCRIPT_DIR = "/etc/valkey"
 _COPY_VOLUME = "code"

@@ -16,7 +16,9 @@ _DISCONNECTIONS = {
     "client_output_buffer_limit_disconnections": "unread replies or replication exceeded `client-output-buffer-limit`",
     "client_query_buffer_limit_disconnections": "a request exceeded `client-query-buffer-limit`",
 }
-_ESTABLISHED, _PROBE_TIMER, _TICKS_PER_S = "01", "04", 100
+_ESTABLISHED = "01"
+_PROBE_TIMER = "04"
+_TICKS_PER_S = 100
 
 
 def bound_buffers(link: ServerConnection, reading: Reading, last: Reading) -> Iterator[str]:

@@ -8,8 +8,10 @@ from valkeyctl.dataplane.settings import read_directives
 
 CONFIRM_S = 0.25
 """Seconds until the allocator's figures, which the server samples at 10 Hz, show growth. Fast writers wait."""
-STEP, REMAINING = 0.05, 0.1
-"""The largest reduction per check, and the lowest result, as shares of the configured `maxmemory`."""
+STEP = 0.05
+"""The largest reduction per check, as a share of the configured `maxmemory`."""
+REMAINING = 0.1
+"""The share of the configured `maxmemory` that always remains."""
 
 
 class FragmentationCap:

@@ -25,7 +25,9 @@ from valkeyctl.kube.labels import MemoryEvent
 SOURCE = "memory"
 GROWTH_BYTES_PER_S = 2000 * MIB
 """Twice the rate at which one server thread can copy pages. It sets the interval between checks."""
-MIN_INTERVAL_S, BUSY_INTERVAL_S, IDLE_INTERVAL_S = 0.01, 0.03, 0.5
+MIN_INTERVAL_S = 0.01
+BUSY_INTERVAL_S = 0.03
+IDLE_INTERVAL_S = 0.5
 QUERY_INTERVAL_S = 1.0
 """Seconds between two queries to a server whose usage is steady."""
 MIN_PROGRESS = 0.05

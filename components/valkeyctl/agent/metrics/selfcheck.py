@@ -34,7 +34,8 @@ from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import read_desired_state
 
 SOURCE = "self-check"
-API_TIMEOUT_S, PEER_TIMEOUT_S = 3.0, 1.0
+API_TIMEOUT_S = 3.0
+PEER_TIMEOUT_S = 1.0
 REUSE_S = 10.0
 """Seconds for which a passed check answers requests, so that `status --watch` does not flood the API server."""
 INTERVAL_S, RETRY_S = 300.0, 30.0

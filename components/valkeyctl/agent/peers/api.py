@@ -31,7 +31,9 @@ def new_nonce() -> str:
 
 
 PATH = "/peer/status"
-_FROM, _NONCE, _SIGNATURE = "valkeyctl-from", "valkeyctl-nonce", "valkeyctl-signature"
+_FROM = "valkeyctl-from"
+_NONCE = "valkeyctl-nonce"
+_SIGNATURE = "valkeyctl-signature"
 _NONCE_LENGTHS = range(16, 65)
 _MAX_SIGNATURES = 8
 """The maximum number of signatures that are checked per message."""

@@ -28,7 +28,8 @@ from valkeyctl.kube.labels import SERVICE_LABEL
 
 RETRY_S = 1.0
 """Seconds before the addresses are sent again to a Sentinel that has not accepted them."""
-API_TIMEOUT_S, SENTINEL_TIMEOUT_S = 5.0, 1.0
+API_TIMEOUT_S = 5.0
+SENTINEL_TIMEOUT_S = 1.0
 
 
 def pod_addresses(slices: Iterable[Object], domains: Mapping[str, str]) -> dict[str, str]:

@@ -109,8 +109,9 @@ def cluster_status(spec: Spec, view: View, previous: InstanceStatus) -> tuple[In
 
 SWITCHOVER_TIMEOUT_S = 15.0
 """Seconds allowed for a switchover, until the former primary is in sync again."""
-_SETTLE_TIMEOUT_S, _POLL_S = 3.0, 0.3
+_SETTLE_TIMEOUT_S = 3.0
 """The wait for an observation in which no replica lags, as some do at times under heavy writes."""
+_POLL_S = 0.3
 
 
 class MajorityGuard:

@@ -23,8 +23,10 @@ DEBOUNCE_S = 1.0
 """Seconds for which a problem must persist before a reconcile. The servers resolve transient problems sooner."""
 STAGGER_S = 0.5
 """Seconds of delay per rank, so that the agents do not all contact the API server at once."""
-MAX_RANK, RANKS_PER_ORDINAL = 10, 4
-"""The maximum rank, and the rank step per ordinal, for a member that knows no peers, as after losing its disk."""
+MAX_RANK = 10
+"""The maximum rank of a member that knows no peers, as after losing its disk."""
+RANKS_PER_ORDINAL = 4
+"""The step between the ranks of such members."""
 MIN_BACKOFF_S, MAX_BACKOFF_S = 5.0, 60.0
 """The bounds of the retry backoff in seconds. It doubles with each attempt, and resets when the problems change."""
 

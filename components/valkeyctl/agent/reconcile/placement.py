@@ -19,8 +19,10 @@ COOLDOWN_S = 30.0
 """Seconds of health with the same primaries before a check. A drain evicts its next Pod sooner."""
 MAX_RETRY_S = 300.0
 """The limit, in seconds, of the backoff after a check that was postponed or failed."""
-MAX_PROMOTIONS, PROMOTION_WINDOW_S = 3, 1800.0
-"""The limit of attempts to promote the same member, which may fail whenever it is primary, and its time window."""
+MAX_PROMOTIONS = 3
+"""The limit of attempts to promote the same member, which may fail whenever it is primary."""
+PROMOTION_WINDOW_S = 1800.0
+"""The time window of that limit."""
 
 
 @dataclass

@@ -20,7 +20,8 @@ FIRST_LABEL_DELAY_S = 3.0
 """Seconds of good health before the first label is written. A starting instance needs the CPU for other work."""
 FIRST_LABEL_MAX_DELAY_S = 30.0
 """Seconds after which the first label is written even if problems remain."""
-LABEL_MIN_BACKOFF_S, LABEL_MAX_BACKOFF_S = 5.0, 300.0
+LABEL_MIN_BACKOFF_S = 5.0
+LABEL_MAX_BACKOFF_S = 300.0
 
 
 class ClusterRoleLabel:

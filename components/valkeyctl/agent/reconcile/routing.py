@@ -152,7 +152,8 @@ ENDPOINTS_CHECK_S = 15.0
 """Seconds between checks that the EndpointSlices are still correct."""
 RETRY_S = 1.0
 """Seconds before the next attempt after an error, or while the primary role is unconfirmed."""
-POLL_TIMEOUT_S, ROUTE_TEST_TIMEOUT_S = 0.5, 0.2
+POLL_TIMEOUT_S = 0.5
+ROUTE_TEST_TIMEOUT_S = 0.2
 MAX_REPLICA_LAG_S = 10.0
 """Seconds without an acknowledgment after which a replica gets no more read traffic.
 

@@ -18,7 +18,8 @@ from valkeyctl.dataplane.view import Role
 RDB_HEADER_BYTES = 4096
 """Bytes to read from the start of an RDB file. The AUX fields take a few hundred."""
 _MAGIC = (b"REDIS", b"VALKEY")
-_OPCODE_AUX, _OPCODE_EOF = 0xFA, 0xFF
+_OPCODE_AUX = 0xFA
+_OPCODE_EOF = 0xFF
 
 
 @dataclass(frozen=True)
@@ -101,8 +102,10 @@ def _read_integer(start: bytes, at: int, encoding: int) -> tuple[bytes, int]:
     return str(int.from_bytes(start[at + 1 : end], "little", signed=True)).encode(), end
 
 
-NODE_TABLE, RDB_FILE = "nodes.conf", "dump.rdb"
-AOF_DIRECTORY, AOF_MANIFEST = "appendonlydir", "appendonly.aof.manifest"
+NODE_TABLE = "nodes.conf"
+RDB_FILE = "dump.rdb"
+AOF_DIRECTORY = "appendonlydir"
+AOF_MANIFEST = "appendonly.aof.manifest"
 TEMPORARY_AOF = "temp-appendonly.aof.incr"
 """The temporary AOF that a server writes after a full sync. The manifest lists it only once the rewrite is done."""
 

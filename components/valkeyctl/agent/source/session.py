@@ -47,8 +47,10 @@ RECORD_INTERVAL_S = 10.0
 """Seconds between writes of the `SourceRecord` while the replication ID stays the same."""
 MAX_FULL_SYNCS = 3
 """Consecutive failed full syncs after which attempts are delayed, because each makes the source fork."""
-FULL_SYNC_RETRY_S, REFUSAL_RETRY_S = 60.0, 15.0
-"""Seconds before the next attempt after repeated full syncs, and after the source refused to replicate."""
+FULL_SYNC_RETRY_S = 60.0
+"""Seconds before the next attempt after repeated full syncs."""
+REFUSAL_RETRY_S = 15.0
+"""Seconds before the next attempt after the source refused to replicate."""
 _FAILED_SYNCS = SourceProblem(
     f"the full sync from the source failed {MAX_FULL_SYNCS} times, and is now retried once a minute",
     "the server cannot load the source's RDB, or the source closes the connection",

@@ -54,7 +54,8 @@ KEY_OVERHEAD = 48
 
 Shape = tuple["str | int | Shape", ...]
 """A sequence of parts: `_TEXT`, `_NUMBER`, a fixed number of bytes, or a shape that follows its repetition count."""
-_TEXT, _NUMBER = "string", "length"
+_TEXT = "string"
+_NUMBER = "length"
 
 
 def _stream(*, counters: int, group_counters: int, consumer_bytes: int) -> Shape:

@@ -17,7 +17,8 @@ BATCH_BYTES = 1 << 20
 """The intended size of a batch. The source buffers the replies of two batches, which counts toward its `maxmemory`."""
 
 _END = b"0"
-_NO_EXPIRY, _NO_KEY = -1, -2
+_NO_EXPIRY = -1
+_NO_KEY = -2
 DUMP = b"*2\r\n$4\r\nDUMP\r\n$%d\r\n%b\r\n"
 
 

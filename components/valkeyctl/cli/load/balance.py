@@ -20,10 +20,14 @@ TOLERANCE = 0.05
 """The share by which a shard may exceed an even load. Moving more data would only follow the noise of the sample."""
 MIN_GAIN = 0.1
 """The share by which a plan must relieve the busiest shard, unless it changes the number of shards."""
-_RANGE_COST, _SLOT_COST = 0.01, 0.1
-"""The cost of a range in the map as a share of the mean shard's data, and of a slot as a share of the mean slot's."""
-_STARTS, _TARGETS = 32, 4
-"""The bounds on the search for one move: the runs that it considers of each kind, and the shards that it tries."""
+_RANGE_COST = 0.01
+"""The cost of a range in the map, as a share of the mean shard's data."""
+_SLOT_COST = 0.1
+"""The cost of a slot, as a share of the mean slot's data."""
+_STARTS = 32
+"""The runs of each kind that the search for one move considers."""
+_TARGETS = 4
+"""The shards that it tries."""
 
 
 @dataclass(frozen=True)

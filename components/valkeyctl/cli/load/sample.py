@@ -22,8 +22,11 @@ from valkeyctl.dataplane.settings import parse_config_get
 SLOT_STATS_SETTING = "`cluster-slot-stats-enabled: true` under `config`"
 _SAMPLE_TIMEOUT_S = 20.0
 """The time for the sample of one server, which takes 17 round trips for the primary of a cluster."""
-_SLOTS_PER_REQUEST, _SLOW_COMMANDS = 1024, 32
-_KEYS_PER_SERVER, _KEYS_PER_REQUEST, _MIN_KEYS_PER_SLOT = 50_000, 500, 4
+_SLOTS_PER_REQUEST = 1024
+_SLOW_COMMANDS = 32
+_KEYS_PER_SERVER = 50_000
+_KEYS_PER_REQUEST = 500
+_MIN_KEYS_PER_SLOT = 4
 # A script, so that no key name leaves the server. Its arguments are pairs of a slot and a number of keys.
 _MEASURE_SLOTS = """#!lua flags=no-writes,allow-cross-slot-keys
 local result = {}

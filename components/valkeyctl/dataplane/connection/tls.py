@@ -22,7 +22,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 #: File names and Secret keys, as in `kubernetes.io/tls` Secrets and cert-manager.
-CA_FILE, CERT_FILE, KEY_FILE = "ca.crt", "tls.crt", "tls.key"
+CA_FILE = "ca.crt"
+CERT_FILE = "tls.crt"
+KEY_FILE = "tls.key"
 _OPEN_FILES = Path("/proc/self/fd")
 #: By OpenSSL's X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT and its `_LOCALLY` variant. Valkey accepts no partial chain.
 _CHAIN_PROBLEMS = {
@@ -98,7 +100,8 @@ def _as_file(text: str) -> Generator[str]:
 
 #: A certificate expires soon if both less than these seconds and less than this fraction of its lifetime remain.
 #: Automatic renewal should have happened by then.
-EXPIRY_WARNING_S, EXPIRY_WARNING_FRACTION = 10 * 86400.0, 0.2
+EXPIRY_WARNING_S = 10 * 86400.0
+EXPIRY_WARNING_FRACTION = 0.2
 
 
 @dataclass(frozen=True)
@@ -179,7 +182,8 @@ def _covers(pattern: str, name: str) -> bool:
 
 
 _PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
-_VERSION_TAG, _UTC_TIME_TAG = 0xA0, 0x17
+_VERSION_TAG = 0xA0
+_UTC_TIME_TAG = 0x17
 
 
 class Validity(NamedTuple):

@@ -20,7 +20,8 @@ from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 READY = "Ready: Valkey is in the desired state"
-MIN_POLL_S, MAX_POLL_S = 0.02, 0.25
+MIN_POLL_S = 0.02
+MAX_POLL_S = 0.25
 POLL_BACKOFF = 1.3
 """The backoff factor between passes while the plan is unchanged, because each observation loads every server."""
 SETTLE_S = 2.0

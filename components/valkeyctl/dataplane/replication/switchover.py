@@ -44,8 +44,10 @@ PAUSE_MS = 1000
 """The duration of the pause in step 1, which is renewed at every poll."""
 FENCE_S = MAX_FENCE_S - 1.0
 """Seconds for steps 3 and 4, so that they end before the fence counts as abandoned."""
-ROUTE_S, ATTACH_S = 2.0, 1.0
-"""Seconds to wait for the primary Service to move, and for the replicas that `min-replicas-to-write` requires."""
+ROUTE_S = 2.0
+"""Seconds to wait for the primary Service to move."""
+ATTACH_S = 1.0
+"""Seconds to wait for the replicas that `min-replicas-to-write` requires."""
 PROXY_SYNC_S = 1.2
 """Seconds within which kube-proxy applies a change of a Service. Its default `minSyncPeriod` is 1 s."""
 ROUNDS_S = (0.02, 0.4, PROXY_SYNC_S, 2.0, 3.0)

@@ -20,7 +20,9 @@ from valkeyctl.dataplane.view import (
     members_present,
 )
 
-PRESENT, AGREE, QUORUM = "SentinelsPresent", "SentinelsAgree", "Quorum"
+PRESENT = "SentinelsPresent"
+AGREE = "SentinelsAgree"
+QUORUM = "Quorum"
 
 
 @dataclass(frozen=True)

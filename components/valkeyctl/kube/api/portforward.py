@@ -32,7 +32,8 @@ from valkeyctl.kube.api.errors import KubeconfigError, KubeError
 from valkeyctl.kube.api.objects import path_of
 
 PROTOCOL = "v4.channel.k8s.io"
-_DATA, _ERROR = 0, 1
+_DATA = 0
+_ERROR = 1
 _CHUNK = 128 * 1024
 #: The prefix of error messages. It omits the Pod and the port, because the data plane's errors already name them.
 _ERROR_PREFIX = "port-forward"
@@ -239,7 +240,8 @@ def _kubelet_error(body: bytes) -> TunnelError:
     return TunnelError(f"{_ERROR_PREFIX}: {_KUBELET_PREFIX.sub('', text)}")
 
 
-PORT_FORWARD, DIRECT = "portForward", "direct"
+PORT_FORWARD = "portForward"
+DIRECT = "direct"
 
 
 @dataclass(frozen=True)

@@ -40,7 +40,8 @@ from valkeyctl.kube.pods.workloads import (
 )
 from valkeyctl.kube.records.storage import Storage, has_claim
 
-NO_STATEFULSET, NO_DEPLOYMENT = "NoStatefulSet", "NoDeployment"
+NO_STATEFULSET = "NoStatefulSet"
+NO_DEPLOYMENT = "NoDeployment"
 #: The reasons for a member whose workload does not exist.
 NO_WORKLOAD_REASONS = (NO_STATEFULSET, NO_DEPLOYMENT)
 #: The workload was scaled below the desired number of Pods.

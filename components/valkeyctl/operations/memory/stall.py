@@ -29,7 +29,8 @@ from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import format_limit, maxmemory_of, read_limits
 from valkeyctl.operations.props import Props, instance_ref_of
 
-TOLERATED_STALL_S, SAMPLE_S = 5.0, 0.5
+TOLERATED_STALL_S = 5.0
+SAMPLE_S = 0.5
 SYNC_BYTES_PER_S = 50_000_000
 """The assumed speed of a full sync. `dev/bench/memory.py` reaches about this on two busy cores."""
 COPIED_PER_WRITE = 8192

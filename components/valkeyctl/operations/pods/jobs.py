@@ -24,7 +24,8 @@ FINISHED_TTL_S = 3600
 #: Seconds after which Kubernetes stops an abandoned temporary Job, and after which it deletes a finished one.
 _TEMPORARY_TTL_S = 60
 #: The labels that the Job controller puts on its Pods.
-_JOB_NAME_LABEL, _JOB_UID_LABEL = "batch.kubernetes.io/job-name", "batch.kubernetes.io/controller-uid"
+_JOB_NAME_LABEL = "batch.kubernetes.io/job-name"
+_JOB_UID_LABEL = "batch.kubernetes.io/controller-uid"
 
 
 class JobState(Enum):

@@ -26,7 +26,8 @@ from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.preflight.deleted_claims import deleted_claims
 
-_CLAIM, _SET = "PersistentVolumeClaim", "StatefulSet"
+_CLAIM = "PersistentVolumeClaim"
+_SET = "StatefulSet"
 #: Rejections by RBAC or by a webhook without dry-run support. They say nothing about the change itself.
 _DRY_RUN_UNAVAILABLE = re.compile("cannot patch resource|support dry run")
 _DEFAULT_CLASS_ANNOTATIONS = (

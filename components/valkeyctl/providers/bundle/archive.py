@@ -23,7 +23,8 @@ import pulumi
 from valkeyctl.providers.bundle.sources import collect
 
 #: The bundles' file names in a Pod.
-BUNDLE_FILE, JOB_BUNDLE_FILE = "agent.pyz", "backup.pyz"
+BUNDLE_FILE = "agent.pyz"
+JOB_BUNDLE_FILE = "backup.pyz"
 #: The suffix of a bundle's key in its ConfigMap.
 COMPRESSED_SUFFIX = ".bz2"
 #: The libraries in the bundle and their versions. pyproject.toml pins the same versions.

@@ -56,8 +56,10 @@ POLL_TIMEOUT_S = 0.3
 """Seconds to wait for a fresh poll of the local server before falling back to the previous one."""
 STATUS_MAX_AGE_S = 1.0
 """Seconds for which peer statuses collected before a write of the Lease are reused."""
-DEMOTE_RETRY_S, IDLE_INTERVAL_S = 0.1, 0.5
-"""Seconds between demotion attempts, and the maximum seconds between checks of the soft deadline."""
+DEMOTE_RETRY_S = 0.1
+"""Seconds between demotion attempts."""
+IDLE_INTERVAL_S = 0.5
+"""The maximum seconds between checks of the soft deadline."""
 SWITCHOVER_RETRY_S = 15.0
 """Seconds before a failed switchover is retried."""
 URGENT_RETRY_S = 3.0

@@ -35,7 +35,9 @@ from valkeyctl.kube.leases.primary import HolderIdentity
 FENCE_FILE = "writable-until"
 NO_DEADLINE = math.inf
 """The deadline of a member that is the only candidate: it never expires, because no other member may take over."""
-_REPLICA, _ALONE, _PRIMARY = "replica", "alone", "primary"
+_REPLICA = "replica"
+_ALONE = "alone"
+_PRIMARY = "primary"
 
 
 KILL_MARGIN_S = 0.5

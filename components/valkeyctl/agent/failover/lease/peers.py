@@ -17,8 +17,10 @@ from valkeyctl.dataplane.model import Member
 #: The prefix in the signatures of the messages to `PATH`.
 TOPIC = "lease "
 PATH = "/peer/lease"
-PEER_TIMEOUT_S, SERVER_TIMEOUT_S = 0.5, 1.0
-"""Timeouts of a request to the other agents and to another member's server, in seconds."""
+PEER_TIMEOUT_S = 0.5
+"""Timeout of a request to the other agents, in seconds."""
+SERVER_TIMEOUT_S = 1.0
+"""Timeout of a request to another member's server, in seconds."""
 PROBE_TIMEOUT_S = 0.3
 """The timeout of a request to a server that may be lost, which delays a failover, in seconds."""
 DNS_REFRESH_S = 15.0

@@ -22,8 +22,9 @@ HEAD_START_S = 2.5
 
 The Sentinels learn the result of a forced failover after about a second.
 """
-OFFSETS_TIMEOUT_S, POLL_S = 4.0, 0.04
-"""Seconds to wait for a Sentinel to read the final offsets, and between checks."""
+OFFSETS_TIMEOUT_S = 4.0
+"""Seconds to wait for a Sentinel to read the final offsets."""
+POLL_S = 0.04
 SET_INFO_PERIOD = ("SENTINEL", "DEBUG", "INFO-PERIOD")
 
 

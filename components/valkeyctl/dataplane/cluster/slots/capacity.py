@@ -31,7 +31,8 @@ from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import View
 
-MAXMEMORY, MAXMEMORY_POLICY = "maxmemory", "maxmemory-policy"
+MAXMEMORY = "maxmemory"
+MAXMEMORY_POLICY = "maxmemory-policy"
 OVERFULL_RATIO = 1.03
 """The multiple of `maxmemory` above which an estimate certainly does not fit."""
 DEFAULT_POLICY = "noeviction"

@@ -50,8 +50,10 @@ from valkeyctl.dataplane.view import NodeView, View
 
 SOURCE_COPIES = 2
 """The copies of a key that `MIGRATE` makes on the source: the serialized value, and the command that contains it."""
-TARGET_COPIES, AOF_COPIES = 2, 2
-"""The copies of a command on a target or its replica, besides the stored value, and those that an AOF adds."""
+TARGET_COPIES = 2
+"""The copies of a command on a target or its replica, besides the stored value."""
+AOF_COPIES = 2
+"""The copies that an AOF adds."""
 RETAINED_COPIES = 8
 """The further copies of a command that stay resident as its buffers grow, if `Server.retains_buffers` is true."""
 BYTES_PER_S = 25_000_000
