@@ -17,7 +17,7 @@ from valkeyctl.dataplane.memory_budget import (
 MULTI_ARG_SETTINGS = frozenset({"bind", "save", OUTPUT_BUFFER_LIMIT, "latency-tracking-info-percentiles"})
 #: The directive with which a server reports its zone to clients, and the first Valkey version that gets it.
 ZONE_DIRECTIVE = "availability-zone"
-ZONE_MIN_VERSION = (8, 1)
+ZONE_MIN_VERSION: tuple[int, int] = (8, 1)
 #: The event classes that `A` stands for in `notify-keyspace-events`.
 _ALL_EVENTS = "g$lshzxetd"
 _LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')
