@@ -47,6 +47,7 @@ from valkeyctl.operations.pods.zones import record_zones
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.release import read_release, release_after_update
 from valkeyctl.operations.resize.execute import Resizer
+from valkeyctl.operations.resize.fallback import check_fallback
 from valkeyctl.operations.resize.plan import Resize, needs_only_resize, plan_headroom, plan_resize
 from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.extra_copy import (
@@ -57,7 +58,6 @@ from valkeyctl.operations.rollout.extra_copy import (
     needs_extra_copy,
 )
 from valkeyctl.operations.rollout.interim import (
-    check_fallback_from_resize,
     create_temporary_claims,
     interim_spec,
     is_unfinished,
@@ -138,8 +138,9 @@ def _resize_in_place(topology: Topology, context: UpdateContext, headroom: Mappi
             prepare_lower_limit(session, context)
         with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
             Resizer(desired, session.discovery, pool, updater).run(replace(plan, resizes={**headroom, **plan.resizes}))
-        if plan.resizes:
-            check_fallback_from_resize(desired, context.api, read_pod_states(session.discovery, desired.members))
+        if plan.resizes and desired.may_add_replica and context.formed:
+            pods = read_pod_states(session.discovery, desired.members)
+            check_fallback(desired, session.discovery, pods, context.engine)
     context.reporter.deadline.restart()
 
 

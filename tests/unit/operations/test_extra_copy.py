@@ -16,7 +16,7 @@ from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
 from valkeyctl.operations.props import AssignmentInputs, ExternalAccess, ExtraCopyMode
-from valkeyctl.operations.rollout import extra_copy
+from valkeyctl.operations.rollout import interim
 from valkeyctl.operations.rollout.extra_copy import NoRoomError, RoomWatch, needs_extra_copy, preview_extra_copy
 from valkeyctl.operations.rollout.interim import with_extra_copy
 from valkeyctl.operations.rollout.model import ObservedCluster, Replace
@@ -61,8 +61,8 @@ def test_preview_names_the_obstacle_and_the_risk(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch, spec: Fields, pod: Fields, cause: str
 ) -> None:
     fake.put(f"{NAMESPACE}/persistentvolumeclaims/data-sessions-s0-2", {"metadata": {"name": "data-sessions-s0-2"}})
-    monkeypatch.setattr(extra_copy, "read_certificates", Mock())
-    monkeypatch.setattr(extra_copy, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
+    monkeypatch.setattr(interim, "read_certificates", Mock())
+    monkeypatch.setattr(interim, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
     (line,) = preview_extra_copy(replace(DESIRED, **spec), api, [replace(OUTDATED, **pod)], formed=True).lines
     assert cause in line
     assert "loses all data" in line

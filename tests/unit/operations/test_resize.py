@@ -1,6 +1,7 @@
 """A resize in place: which Pods get it, in which order, and what remains for the rollout."""
 
 from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -9,7 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, SETS, Object, pod, store, with_memory_limit, workload
+from tests.unit.kube.pod_builders import PODS, SETS, Object, pod, store, unschedulable, with_memory_limit, workload
+from tests.unit.operations.fake_dry_run_node import DryRunNode
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.info import Memory
@@ -20,7 +22,7 @@ from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.labels import REVISION_ANNOTATION, WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.resize import announce_memory_limits
+from valkeyctl.kube.pods.resize import ResizePhase, announce_memory_limits, resize_status
 from valkeyctl.kube.pods.size import server_container, server_status
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, VolumeChange, read_pod_states
 from valkeyctl.kube.pods.volumes import claims_path
@@ -30,8 +32,9 @@ from valkeyctl.operations.memory.servers import ServerMemory
 from valkeyctl.operations.preflight.immutable import refuse_unsafe
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.resize import execute
+from valkeyctl.operations.resize.fallback import check_fallback
 from valkeyctl.operations.resize.plan import ResizePlan, in_rounds, plan_headroom, plan_resize
-from valkeyctl.operations.rollout.interim import check_fallback_from_resize
+from valkeyctl.operations.rollout import interim
 
 REVISIONS = "/apis/apps/v1/namespaces/valkey/controllerrevisions"
 REPLICA, PRIMARY = MEMBERS = Member(0, 1), Member(0, 0)
@@ -79,6 +82,7 @@ class World(Clock, Operation):
         self.limit_mib = limit_mib
         statefulset = workload(0, revision=self.revision)
         statefulset["status"]["updateRevision"] = f"hash-{limit_mib}"
+        statefulset["spec"]["template"]["metadata"]["labels"] = statefulset["metadata"]["labels"]
         with_memory_limit(statefulset["spec"]["template"], spec=limit_mib * MIB, actual=f"{limit_mib}Mi")
         self.fake.put(f"{SETS}/sessions-s0", statefulset)
         self.fake.put(f"{REVISIONS}/hash-{limit_mib}", {"data": deepcopy(statefulset)})
@@ -160,20 +164,58 @@ def test_one_pod_goes_first_and_then_one_per_shard() -> None:
     assert rounds == ["s0-1", "s0-2 s1-0", "s1-1", "s0-0 s1-2"]
 
 
-def test_retained_claim_blocks_only_the_fallback_to_a_temporary_replica(world: World) -> None:
+@pytest.mark.parametrize("fact", ["", "PVC data-sessions-s0-1", "not valid for sessions-s0-1", "Insufficient memory"])
+def test_temporary_replica_is_checked_only_for_the_fallback(
+    world: World, monkeypatch: pytest.MonkeyPatch, fact: str
+) -> None:
     desired = AssignmentInputs(namespace="valkey", instance="sessions", replicas=0, may_add_replica=True)
-    claim = {"metadata": {"name": "data-sessions-s0-1"}, "spec": {"resources": {"requests": {"storage": "1Gi"}}}}
-    world.fake.put(f"{claims_path('valkey')}/data-sessions-s0-1", claim)
+    desired = replace(desired, kubeconfig=world.fake.kubeconfig, timeout_s=0.1)
+    if "PVC" in fact:
+        world.fake.put(f"{claims_path('valkey')}/data-sessions-s0-1", {})
+    if "not valid" in fact:
+        desired = replace(desired, credentials={"tls": "own"})
+        monkeypatch.setattr(interim, "read_certificates", Mock())
+        monkeypatch.setattr(interim, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
+    trial_pod = unschedulable(0, 1, fact) if "memory" in fact else pod(0)
+    node = DryRunNode(world.fake, lambda _spec: trial_pod["status"])
 
     def resize(limit_mib: int) -> None:
         world.update(limit_mib)
         pods = [replace(state, has_claim=True) for state in world.pods() if state.member == PRIMARY]
-        check_fallback_from_resize(desired, world.discovery.api, pods)
+        check_fallback(desired, world.discovery, pods, Mock())
 
     resize(512)
+    assert not node.jobs
     world.stuck[PRIMARY] = NO_ROOM
-    with pytest.raises(ChangeRefusedError, match="data-sessions-s0-1"):
+    with pytest.raises(ChangeRefusedError, match=fact) if fact else nullcontext():
         resize(1024)
+
+
+def test_silent_kubelet_is_awaited_once(world: World) -> None:
+    world.stuck = dict.fromkeys(MEMBERS, SLOW)
+    world.update(512)
+    assert world.outdated() == set(MEMBERS)
+    assert world.time_s < 1.5 * execute.KUBELET_TIMEOUTS_S[ResizePhase.WAITING]
+
+
+def test_request_of_a_killed_update_is_withdrawn_too(world: World) -> None:
+    server_container(world.manifest(REPLICA))["resources"] = {"limits": {"memory": "128Mi"}}
+    world.stuck[REPLICA] = FAILING
+    world.update(128)
+    assert server_container(world.manifest(REPLICA))["resources"]["limits"] == {"memory": "256Mi"}
+
+
+@pytest.mark.parametrize(("observed", "phase"), [(2, ResizePhase.WAITING), (3, ResizePhase.NO_ROOM)])
+def test_lack_of_room_for_an_earlier_request_does_not_count(observed: int, phase: ResizePhase) -> None:
+    manifest = pod(0, conditions=[{**NO_ROOM, "observedGeneration": observed}])
+    manifest["metadata"]["generation"] = 3
+    assert resize_status(manifest, {"limits": {"memory": "1Gi"}}).phase is phase
+
+
+def test_limit_with_a_fraction_of_a_byte_is_reached() -> None:
+    manifest = pod(0)
+    server_status(manifest)["resources"] = {"limits": {"memory": "1288490189"}}
+    assert resize_status(manifest, {"limits": {"memory": "1.2Gi"}}).phase is ResizePhase.DONE
 
 
 def test_preview_changes_nothing(world: World) -> None:

@@ -44,7 +44,9 @@ class ResizeStatus(NamedTuple):
 def resize_status(pod: Object, size: Size) -> ResizeStatus:
     """Return how far the kubelet has come with giving a Pod this size. Pure."""
     pending = condition_of(pod, "PodResizePending")
-    if pending.get("status") == "True":
+    generation = pod["metadata"].get("generation", 0)
+    is_about_earlier_request = pending.get("observedGeneration", generation) < generation
+    if pending.get("status") == "True" and not is_about_earlier_request:
         return ResizeStatus(ResizePhase.NO_ROOM, f"the Kubernetes node cannot provide it: {pending.get('message')}")
     running = condition_of(pod, "PodResizeInProgress")
     if running.get("reason") == "Error":

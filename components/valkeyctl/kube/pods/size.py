@@ -6,6 +6,7 @@ the other (ADR 33). Sentinels, and the servers of releases before 0.4, have a re
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
 from fractions import Fraction
@@ -70,7 +71,12 @@ def size_of(container: Object) -> Size:
 
 def amounts_of(size: Size) -> dict[str, Fraction]:
     """Return the cores and bytes of a size by a name such as `limits.memory`."""
-    return {f"{kind}.{name}": quantity(value) for kind, amounts in size.items() for name, value in amounts.items()}
+    return {f"{kind}.{name}": _amount(name, text) for kind, amounts in size.items() for name, text in amounts.items()}
+
+
+def _amount(resource: str, text: str) -> Fraction:
+    # A quantity such as 1.2Gi has a fraction of a byte, and the container's status has it rounded up.
+    return Fraction(math.ceil(quantity(text))) if resource == "memory" else quantity(text)
 
 
 def memory_limit_of(size: Size) -> int | None:

@@ -25,7 +25,7 @@ from valkeyctl.kube.pods.resize import (
     request_size,
     resize_status,
 )
-from valkeyctl.kube.pods.size import server_container, server_status, size_of
+from valkeyctl.kube.pods.size import server_status, size_of
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.operations.memory.limits import is_lower, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import read_servers
@@ -47,6 +47,8 @@ KUBELET_TIMEOUTS_S: Mapping[ResizePhase, float] = {
     ResizePhase.WAITING: 100.0,
 }
 """Seconds from the request after which a resize in this phase is given up."""
+SILENT_KUBELET_TIMEOUT_S = 10.0
+"""The same on a Kubernetes node whose kubelet has already left a resize `WAITING` in this update."""
 SERVER_TIMEOUT_S = 15.0
 """Seconds for a server to get its `maxmemory`, or to return its free memory."""
 _POLL_S = 0.25
@@ -63,6 +65,7 @@ class Resizer:
     clock: Clock = CLOCK
     _resized: list[Member] = field(default_factory=list[Member])
     _obstacles: dict[Member, str] = field(default_factory=dict[Member, str])
+    _silent_nodes: set[str] = field(default_factory=set[str])
 
     def run(self, plan: ResizePlan) -> None:
         """Resize the Pods of the plan, and warn of those that are left to the rollout. Idempotent and resumable.
@@ -71,13 +74,14 @@ class Resizer:
         """
         started_at = self.clock.now()
         self._obstacles.update(plan.obstacles)
-        servers = read_servers(self.pool, self._endpoints(plan.resizes))
+        endpoints = self._endpoints(plan.resizes)
+        servers = read_servers(self.pool, endpoints)
         primaries = {member for member, server in servers.items() if server.is_primary}
         for members in in_rounds(plan.resizes, primaries):
             self._stop_if_harmed([plan.resizes[member] for member in self._resized])
             self._resize([plan.resizes[member] for member in members])
         if self._resized:
-            self._raise_maxmemory()
+            self._raise_maxmemory(endpoints)
             message = f"resized {name_members(self._resized)} in place ({self.clock.now() - started_at:.1f}s)"
             self.operation.record_step(CompletedStep(message, frozenset(member.shard for member in self._resized)))
         for line in describe_obstacles(self._obstacles):
@@ -114,10 +118,16 @@ class Resizer:
                 mark_resized(self.discovery.api, resize.pod, resize.workload)
             self._resized.append(resize.pod.member)
             return True
-        if waited_s < KUBELET_TIMEOUTS_S[status.phase]:
+        timeout_s = KUBELET_TIMEOUTS_S[status.phase]
+        if resize.pod.node in self._silent_nodes:
+            timeout_s = min(timeout_s, SILENT_KUBELET_TIMEOUT_S)
+        if waited_s < timeout_s:
             return False
+        if status.phase is ResizePhase.WAITING:
+            self._silent_nodes.add(resize.pod.node)
         # Otherwise the scheduler would reserve the room, and the kubelet could lower the limit during a full sync.
-        request_size(self.discovery.api, resize.pod, size_of(server_container(resize.manifest)))
+        # After a killed update, only the status has the former size.
+        request_size(self.discovery.api, resize.pod, size_of(server_status(resize.manifest)))
         self._obstacles[resize.pod.member] = status.cause
         return True
 
@@ -155,7 +165,7 @@ class Resizer:
                     remedy="Restore `resources.limits.memory`, and run `pulumi up` again.",
                 )
 
-    def _raise_maxmemory(self) -> None:
+    def _raise_maxmemory(self, endpoints: Mapping[Member, Endpoint]) -> None:
         """Announce the new limits, and wait briefly for the agents, because slots may migrate into that memory next."""
         pods = read_pod_states(self.discovery, self.desired.members)
         announce_memory_limits(self.discovery.api, pods)
@@ -164,9 +174,8 @@ class Resizer:
             for member, limits in read_limits(self.discovery).items()
             if member in self._resized and limits.spec == self.desired.memory_limit
         }
-        endpoints = self._endpoints(expected)
         for _ in self._poll("the agents to raise `maxmemory`", SERVER_TIMEOUT_S):
-            servers = read_servers(self.pool, endpoints)
+            servers = read_servers(self.pool, {member: endpoints[member] for member in expected.keys() & endpoints})
             if not any(is_lower(server.memory.limit, expected[member]) for member, server in servers.items()):
                 return
 

@@ -7,10 +7,8 @@ state names them, so Pods that cannot start are removed without a trace. Functio
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.deadline import Deadline, Milestone, describe_failing_syncs
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
@@ -18,19 +16,18 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.wait import CLOCK, Clock, Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiForbiddenError, SecretMissingError
+from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import age_s
-from valkeyctl.kube.labels import WorkloadKind, pod_host
+from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, PodState, VolumeChange, read_pod_states
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.pods.workloads import name_of, scale, shard_of
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
-from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.pods.watch import PodStartDeadline
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
-from valkeyctl.operations.rollout.interim import create_temporary_claims, is_due, with_extra_copy
+from valkeyctl.operations.rollout.interim import certificate_obstacle, create_temporary_claims, is_due, with_extra_copy
 from valkeyctl.operations.rollout.model import ObservedInstance, Pods, copy_flaw
 
 NO_ROOM_TIMEOUT_S = 15.0
@@ -85,12 +82,7 @@ def find_obstacle(desired: AssignmentInputs, api: Api, pods: Collection[PodState
         claims = read_claims(api, desired.namespace)
         if retained := [name for name in map(claim_name, names) if name in claims and not claims[name].temporary]:
             return f"it would overwrite the retained PVC {join_names(retained)}"
-    if secret := (desired.credentials or {}).get("tls"):
-        hosts = [pod_host(desired.instance, desired.namespace, name, desired.cluster_domain) for name in names]
-        with suppress(SecretMissingError):  # The update that is being previewed may create it.
-            if missing := verify_certificates(read_certificates(api, desired.namespace, secret), hosts).missing_names:
-                return f"the certificate in Secret {secret} is not valid for {min(missing)}"
-    return ""
+    return certificate_obstacle(desired, api, names)
 
 
 @dataclass(frozen=True)

@@ -13,22 +13,26 @@ that send requests raise KubeError.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import replace
 
+from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import Object, terminating
 from valkeyctl.kube.api.quantity import quantity
-from valkeyctl.kube.labels import INSTANCE_LABEL, OWNER_ANNOTATION, RECLAIM_ANNOTATION, instance_labels
+from valkeyctl.kube.labels import INSTANCE_LABEL, OWNER_ANNOTATION, RECLAIM_ANNOTATION, instance_labels, pod_host
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.pods.volumes import TEMPORARY, Claim, claim_name, create_claim, read_claims
 from valkeyctl.kube.pods.workloads import name_of, shard_of, storage_of
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.pods.repair import is_temporary
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 from valkeyctl.operations.session import read_published_state
@@ -118,16 +122,14 @@ def refuse_retained_claims(names: Collection[str], claims: Mapping[str, Claim], 
         )
 
 
-def check_fallback_from_resize(desired: AssignmentInputs, api: Api, pods: Collection[PodState]) -> None:
-    """Raise ChangeRefusedError if `pods` need a temporary replica after all, and it would overwrite a retained PVC.
-
-    `Preflight` omits this check when it expects a resize in place. Read-only.
-    """
-    may_add_replica = desired.may_add_replica and not desired.has_temporary_replica
-    if may_add_replica and any(is_due(pod) and pod.has_claim for pod in pods):
-        members = with_temporary_replica(desired).temporary_members
-        names = [claim_name(pod_name(desired.instance, member)) for member in members]
-        refuse_retained_claims(names, read_claims(api, desired.namespace), desired.namespace)
+def certificate_obstacle(desired: AssignmentInputs, api: Api, names: Collection[str]) -> str:
+    """Return why the temporary Pods with these names could not use the instance's certificate, or "". Read-only."""
+    if secret := (desired.credentials or {}).get("tls"):
+        hosts = [pod_host(desired.instance, desired.namespace, name, desired.cluster_domain) for name in names]
+        with suppress(SecretMissingError):  # The update that is being previewed may create it.
+            if missing := verify_certificates(read_certificates(api, desired.namespace, secret), hosts).missing_names:
+                return f"the certificate in Secret {secret} is not valid for {min(missing)}"
+    return ""
 
 
 def create_temporary_claims(desired: AssignmentInputs, discovery: MemberDiscovery) -> None:
