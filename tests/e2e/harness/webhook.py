@@ -1,4 +1,4 @@
-"""A mutating admission webhook for new Pods, as registry mirrors and the Vertical Pod Autoscaler use."""
+"""Admission webhooks: one that patches new Pods, as registry mirrors do, and one that is down."""
 
 import base64
 import json
@@ -14,8 +14,14 @@ from urllib.parse import urlsplit
 import yaml
 
 from tests.certificates import Authority
-from tests.e2e.harness.kube import Kube, Object
+from tests.e2e.harness.kube import Kube, KubeError, Object, eventually
 
+#: How long the API server waits for an unreachable webhook.
+WEBHOOK_TIMEOUT_S = 3
+UNREACHABLE_WEBHOOK = "unreachable.example.com"
+_EFFECT_TIMEOUT_S = 120
+_CLOSED_PORT = "127.0.0.1:1"
+_VALIDATING_WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
 _WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
 _NEW_PODS = {"apiGroups": [""], "operations": ["CREATE"], "resources": ["pods"]}
 
@@ -64,6 +70,49 @@ def patching_pods(
         finally:
             server.shutdown()
             kube.request("DELETE", f"{_WEBHOOKS}/{namespace}")
+
+
+@contextmanager
+def unreachable_webhook(
+    kube: Kube, namespace: str, address: str, resource: str, failure_policy: str
+) -> Generator[None]:
+    """Send each creation and update of `resource` in `namespace` to a webhook at `address` during the block."""
+    rule = {"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"], "scope": "Namespaced"}
+    webhook = {
+        "name": UNREACHABLE_WEBHOOK,
+        "admissionReviewVersions": ["v1"],
+        "sideEffects": "None",
+        "timeoutSeconds": WEBHOOK_TIMEOUT_S,
+        "failurePolicy": failure_policy,
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
+        "rules": [{**rule, "resources": [resource]}],
+        "clientConfig": {"url": f"https://{address}/"},
+    }
+    kube.request("POST", _VALIDATING_WEBHOOKS, {"metadata": {"name": namespace}, "webhooks": [webhook]})
+    try:
+        yield
+    finally:
+        kube.request("DELETE", f"{_VALIDATING_WEBHOOKS}/{namespace}")
+
+
+@contextmanager
+def rejecting_writes(kube: Kube, namespace: str, resource: str) -> Generator[None]:
+    """Reject those requests with a fail-closed webhook that is down. `resource` must include EndpointSlices."""
+
+    def is_rejected() -> bool:
+        body = {"metadata": {"name": "dry-run"}, "addressType": "IPv4"}
+        try:
+            kube.request("POST", kube.path("endpointslices", namespace), body, dryRun="All")
+        except KubeError as error:
+            if UNREACHABLE_WEBHOOK not in str(error):
+                raise
+            return True
+        return False
+
+    with unreachable_webhook(kube, namespace, _CLOSED_PORT, resource, "Fail"):
+        eventually("the API server rejects writes", is_rejected, timeout_s=_EFFECT_TIMEOUT_S)
+        yield
+    eventually("the API server accepts writes", lambda: not is_rejected(), timeout_s=_EFFECT_TIMEOUT_S)
 
 
 def _response(request: Object, patch: Callable[[Object], list[Object]]) -> Object:

@@ -1,4 +1,4 @@
-"""Replication groups while writes to the API server are slow, and while a Kubernetes node stays dead."""
+"""Replication groups while writes to the API server are slow or rejected, and while a Kubernetes node stays dead."""
 
 import time
 from pathlib import Path
@@ -6,11 +6,12 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness import replication
-from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.replication import ARCHITECTURES, RECOVERY_TIMEOUT_S, REPLICA, ReplicationGroup
 from tests.e2e.harness.sandbox import Sandbox
-from tests.e2e.harness.webhook import patching_pods
+from tests.e2e.harness.webhook import UNREACHABLE_WEBHOOK, patching_pods, rejecting_writes
+from tests.e2e.journeys.steps import assert_refused
 from tests.e2e.platform.platform import local
 from valkeyctl.kube.pods.discovery import is_ready
 
@@ -32,6 +33,26 @@ def pair(module_sandbox: Sandbox) -> dict[str, ReplicationGroup]:
 def delay(_written: Object) -> list[Object]:
     time.sleep(WRITE_S)
     return []
+
+
+def test_switchover_is_refused_until_endpoint_slices_can_be_written(
+    pair: dict[str, ReplicationGroup], kube: Kube
+) -> None:
+    stack = pair[REPLICA].stack
+    deployment = Deployment(stack, tuple(pair.values()))
+    before = {group.healed().primary.pod for group in pair.values()}
+    deployment.change(switchover={"to": "any", "token": "rejected"})
+
+    with rejecting_writes(kube, stack.namespace, "endpointslices"), deployment.writing(must_recover=True) as records:
+        refused = stack.up("--continue-on-error", expect=None, timeout_s=ROLLOUT_TIMEOUT_S)
+        assert {group.ready().primary.pod for group in pair.values()} == before
+
+    assert_refused(refused, UNREACHABLE_WEBHOOK, *(f"{name} is Failed: cannot switch over" for name in pair))
+    assert not any(record.errors for record in records), records
+
+    deployment.apply()
+    assert before.isdisjoint(group.ready().primary.pod for group in pair.values())
+    deployment.assert_nothing_lost()
 
 
 def test_slow_writes_allow_a_deletion_and_a_switchover(pair: dict[str, ReplicationGroup], tmp_path: Path) -> None:

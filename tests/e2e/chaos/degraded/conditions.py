@@ -13,19 +13,15 @@ from dev.local.cluster.cluster import current
 from tests.e2e.chaos.degraded.limits import FullVolume, Limit, Limiter, SlowLink, SlowVolume, Target, ThrottledCpu
 from tests.e2e.chaos.instances import NODES, Instances
 from tests.e2e.chaos.plan import Condition
-from tests.e2e.harness.kube import KubeError, Object, eventually
-from tests.e2e.harness.webhook import patching_pods
+from tests.e2e.harness.kube import Object, eventually
+from tests.e2e.harness.webhook import WEBHOOK_TIMEOUT_S, patching_pods, rejecting_writes, unreachable_webhook
 from valkeyctl.dataplane.wait import Poll
 
 EFFECT_TIMEOUT_S = 120
-API_DELAY_S = 3
 #: Longer than the write gap that the checker allows.
 START_DELAY_S = 30
 DELAY_CONTAINER = "slow-start"
-WEBHOOK = "unreachable.example.com"
-WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
 ALL_RESOURCES = "*/*"
-CLOSED_PORT = "127.0.0.1:1"
 
 
 class Conditions:
@@ -68,20 +64,19 @@ class Conditions:
         record = current().record()
         assert record
         host = str(network.host_side(record.host_link).ip)
-        with (
-            socket.create_server((host, 0)) as silent,
-            self._webhook(f"{host}:{silent.getsockname()[1]}", ALL_RESOURCES, "Ignore"),
-        ):
-            eventually("the API server is slow", self._delays_writes, timeout_s=EFFECT_TIMEOUT_S)
-            yield
+        with socket.create_server((host, 0)) as silent:
+            address = f"{host}:{silent.getsockname()[1]}"
+            with unreachable_webhook(self._kube, self._namespace, address, ALL_RESOURCES, "Ignore"):
+                eventually("the API server is slow", self._delays_writes, timeout_s=EFFECT_TIMEOUT_S)
+                yield
 
     def rejecting_api(self) -> AbstractContextManager[None]:
         """Reject each creation and update in the namespace, with a fail-closed webhook that is down."""
-        return self._rejecting(ALL_RESOURCES)
+        return rejecting_writes(self._kube, self._namespace, ALL_RESOURCES)
 
     def rejecting_slices(self) -> AbstractContextManager[None]:
         """Reject only those of EndpointSlices, so that an operation can start but cannot move a Service."""
-        return self._rejecting("endpointslices")
+        return rejecting_writes(self._kube, self._namespace, "endpointslices")
 
     @contextmanager
     def dead_kubelet(self) -> Generator[None]:
@@ -117,32 +112,6 @@ class Conditions:
             assert not unaffected, f"the limit has no effect on {unaffected}"
             yield
 
-    @contextmanager
-    def _rejecting(self, resource: str) -> Generator[None]:
-        with self._webhook(CLOSED_PORT, resource, "Fail"):
-            eventually("the API server rejects writes", self._rejects_writes, timeout_s=EFFECT_TIMEOUT_S)
-            yield
-        eventually("the API server accepts writes", lambda: not self._rejects_writes(), timeout_s=EFFECT_TIMEOUT_S)
-
-    @contextmanager
-    def _webhook(self, address: str, resource: str, failure_policy: str) -> Generator[None]:
-        rule = {"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"], "scope": "Namespaced"}
-        webhook = {
-            "name": WEBHOOK,
-            "admissionReviewVersions": ["v1"],
-            "sideEffects": "None",
-            "timeoutSeconds": API_DELAY_S,
-            "failurePolicy": failure_policy,
-            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": self._namespace}},
-            "rules": [{**rule, "resources": [resource]}],
-            "clientConfig": {"url": f"https://{address}/"},
-        }
-        self._kube.request("POST", WEBHOOKS, {"metadata": {"name": self._namespace}, "webhooks": [webhook]})
-        try:
-            yield
-        finally:
-            self._kube.request("DELETE", f"{WEBHOOKS}/{self._namespace}")
-
     def _dry_run(self, kind: str, **fields: object) -> Object:
         body = {"metadata": {"name": "dry-run"}, **fields}
         return self._kube.request("POST", self._kube.path(kind, self._namespace), body, dryRun="All")
@@ -150,16 +119,7 @@ class Conditions:
     def _delays_writes(self) -> bool:
         started_s = time.monotonic()
         self._dry_run("leases")
-        return time.monotonic() - started_s >= API_DELAY_S
-
-    def _rejects_writes(self) -> bool:
-        try:
-            self._dry_run("endpointslices", addressType="IPv4")
-        except KubeError as error:
-            if WEBHOOK not in str(error):
-                raise
-            return True
-        return False
+        return time.monotonic() - started_s >= WEBHOOK_TIMEOUT_S
 
     def _patches_pods(self) -> bool:
         spec = self._instances.pods()[self._victims[0]]["spec"]
