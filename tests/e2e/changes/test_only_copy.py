@@ -36,6 +36,7 @@ def test_upgrade_with_new_volumes_resumes_while_a_temporary_replica_is_the_prima
     assert "add temporary replicas s0-1, s1-1" in deployment.stack.run("preview").output
     with lossless(deployment):
         steps.kill_update(deployment.stack, lambda mark: "PrimaryAssignment" in mark and "s0-0: replaced Pod" in mark)
+        assert {"cache-s0-2", "orders-s0-2"} & deployment.pod_uids().keys(), "the rollout has no extra copy"
         deployment.apply()
     assert steps.minor_versions(deployment) == {"9.1"}
     assert deployment.pod_uids().keys() == PODS

@@ -37,12 +37,15 @@ def test_adding_volumes_resumes_after_a_kill(deployment: Deployment[Any], kube: 
     with lossless(deployment):
         steps.kill_update(deployment.stack, lambda mark: "SlotAssignment" in mark and "replaced Pod" in mark)
         assert not is_persistent(deployment, kube, "sessions")
+        assert "sessions-s0-2" in deployment.pod_uids(), "the rollout has no extra copy"
         # Volumes are added in ascending order, so this Pod still runs without one.
         assert deployment.pod_uids()["sessions-s0-1"] == before["sessions-s0-1"]
         reply = probe.command(kube, deployment.stack.namespace, "sessions-s0-1", "CONFIG GET appendonly")
         assert reply.split()[-1] == "no"
         deployment.apply()
     assert volumes(deployment) == {("local-path", "256Mi")}
+    claims = {item["metadata"]["name"] for item in kube.items("persistentvolumeclaims", deployment.stack.namespace)}
+    assert claims.isdisjoint(f"data-{name}-s0-2" for name in SPECS), "the PVC of an extra copy remains"
     assert None not in volumes(deployment, sentinels=True)
     assert steps.config_values(deployment, "appendonly") == {"yes"}
     assert all(is_persistent(deployment, kube, name) for name in SPECS)

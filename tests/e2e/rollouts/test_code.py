@@ -122,6 +122,7 @@ def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(
         failed = stack.up("--continue-on-error", expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
     assert "container server restarted" in failed.output
     # In a StatefulSet of servers, the release reaches only the extra copy.
+    assert "cache-s0-2" in pods(sandbox)
     one_of_each = ["orders-sentinel", "sessions-s0"]
     assert disturbed(sandbox, before) == one_of_each
     assert set(originals) < set(code_maps(sandbox))
@@ -133,6 +134,7 @@ def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(
 
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert disturbed(sandbox, before) == one_of_each
+    assert {"cache-s0-2", "orders-s0-2"}.isdisjoint(pods(sandbox))
     assert {name for name in code_maps(sandbox) if not name.startswith("sessions")} < set(originals)
     deployment.assert_nothing_lost()
 
