@@ -149,7 +149,7 @@ def measure() -> list[Sample]:
             instance = stack.enter_context(simulated_instance(shards))
             instance.create_pods()
             processes.append(stack.enter_context(running_agent(instance)))
-        # The agents take ten seconds to load all their parts. These counts do not depend on the machine's load.
+        # The agents start meanwhile. These counts do not depend on the machine's load.
         traffic = [measure_traffic(shards) for shards in SHARDS]
         with ThreadPoolExecutor(len(processes)) as pool:
             usage = list(pool.map(measure_agent, processes))

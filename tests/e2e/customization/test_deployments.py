@@ -47,7 +47,7 @@ def test_first_up(cache: Cache, cluster: Cluster, kube: Kube) -> None:
     assert {member["pod"]: member["role"] for member in status["members"]} == roles
 
     (role,) = kube.items("roles", stack.namespace)
-    assert [rule["verbs"] for rule in role["rules"] if "pods" in rule["resources"]] == [["get", "list"]]
+    assert [rule["verbs"] for rule in role["rules"] if "pods" in rule["resources"]] == [["get", "list", "watch"]]
     one, other = list(nodes.values())[:2]
     host = f"{other.member}.{INSTANCE}-headless.{stack.namespace}.svc"
     assert other.node_id in probe.cli(kube, stack.namespace, one.pod, f"-h {host} CLUSTER MYID", timeout_s=20)

@@ -22,6 +22,9 @@ AGENT_PORT = 9379
 #: Requests that the agents' ServiceAccount must not be allowed: the verb, the resource and the object's name.
 FORBIDDEN = [
     ("list", "pods", ""),
+    ("watch", "pods", ""),
+    ("watch", "pods", "client"),
+    ("patch", "pods/resize", POD),
     ("get", "secrets", "another"),
     ("list", "secrets", ""),
     ("patch", "pods", "client"),

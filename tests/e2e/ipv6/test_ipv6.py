@@ -22,6 +22,7 @@ from tests.e2e.harness.outside import outside
 from tests.e2e.harness.s3 import S3Server, s3_server
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import steps
+from valkeyctl.kube.labels import bus_port
 
 KEYS = 1000
 NETWORKING = {"policy": {"egress": True}}
@@ -80,7 +81,8 @@ def test_first_up(deployment: Deployment[Any], kube: Kube) -> None:
     steps.scrape_metrics(deployment)
     cluster = deployment.instances[0]
     address = cluster.ready()["sessions-s0-0"].ip
-    assert [cluster.client.connects(address, port) for port in (6379, 16379)] == [True, False], "the bus is protected"
+    ports = (6379, bus_port(cluster.name, namespace))
+    assert [cluster.client.connects(address, port) for port in ports] == [True, False], "the bus is protected"
 
 
 def test_primaries_are_killed_and_an_endpoint_slice_is_deleted(deployment: Deployment[Any], kube: Kube) -> None:

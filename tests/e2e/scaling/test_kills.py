@@ -62,6 +62,8 @@ def test_scale_out_with_a_rollout_and_a_new_setting(deployment: Deployment[Clust
         assert kill_at(stack, r"end update ConfigMap")
         assert kill_at(stack, r"start create StatefulSet", victim=PROVIDER)
         assert kill_during_the_work(stack)[:2] == [True, True]
+        # Those kills can all fall into the start of the extra copies, before any Pod is replaced.
+        assert kill_at(stack, r"say SlotAssignment .*replaced Pod")
         deployment.apply()
     assert probe.spread(deployment.instances[0].ready()) == [4096] * 4
     assert config_values(deployment, "hz") == {"20"}

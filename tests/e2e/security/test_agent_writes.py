@@ -90,7 +90,8 @@ def test_admission_policy_denies_other_writes(deployment: Deployment[Any], group
     with pytest.raises(AssertionError, match="may not change the spec of a Pod"):
         as_agent(group, "set", "image", pod, f"agent={OTHER_PYTHON}")
     for value in ("primary", None):
-        metadata = {"labels": {"valkeyctl/role": value}, "annotations": {"valkeyctl/still-serving": value}}
+        labels = {"valkeyctl/role": value, "valkeyctl/evictable": value}
+        metadata = {"labels": labels, "annotations": {"valkeyctl/still-serving": value}}
         assert denial(pod, {"metadata": metadata}) is None
 
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kills import kill_at
 from tests.e2e.harness.kube import GROUPS, Kube, eventually
 from tests.e2e.harness.leaks import leaks
@@ -96,7 +97,7 @@ def test_instance_survives_edits_of_the_state_until_it_is_destroyed(sandbox: San
     assert not destroying()
 
     stack.merge(INSTANCE, resources=resources)
-    stack.up()
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)  # A resize cannot remove a limit, so this takes two temporary replicas.
     (workload,) = kube.items("statefulsets", namespace)
     assert workload["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] == resources["limits"]
 
