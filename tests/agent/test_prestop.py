@@ -5,21 +5,31 @@ from __future__ import annotations
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import valkey
 
 from tests.agent import cluster
-from tests.agent.pods import Pods, eventually
+from tests.agent.pods import PASSWORD, Pods, eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.writer import Writer
 from tests.core import core_on, each_version
 from tests.dataplane.cluster_helpers import spec_of
+from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
+from valkeyctl.agent.server.client import connect_authenticated
+from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 
 SPEC = cluster.SPEC
 PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
+#: The command with which each kind of client prepares its connection.
+FIRST_COMMANDS = {
+    "minimal": ("PING",),
+    "library": ("CLIENT", "SETINFO", "LIB-NAME", "go-redis"),
+    "replica-reader": ("READONLY",),
+    "subscriber": ("SUBSCRIBE", "news"),
+}
 
 
 def epoch(pods: Pods) -> str:
@@ -50,9 +60,12 @@ def test_prestop_switchover_loses_no_writes(version: str) -> None:
 @each_version
 def test_former_primary_redirects_clients_before_it_stops(version: str) -> None:
     """The client keeps using the former primary, so the hook must end by its own time limit."""
-    with Pods(SPEC, version) as pods, ThreadPoolExecutor(1) as pool:
+    with Pods(SPEC, version) as pods, ThreadPoolExecutor(1) as pool, ExitStack() as connections:
         cluster.form(pods)
         (key,) = cluster.fill(pods, 0, 1)
+        for name, command in FIRST_COMMANDS.items():
+            link = connect_authenticated(pods.pods[PRIMARY].address, PORT, (PASSWORD,), TIMEOUT_S, user=DEFAULT)
+            connections.enter_context(link).execute(("CLIENT", "SETNAME", name), command)
         hook = pool.submit(run_prestop_hook, pods.pods[PRIMARY], int(TIMEOUT_S))
         with pods.client(PRIMARY) as client:
             while not hook.done():
@@ -60,8 +73,10 @@ def test_former_primary_redirects_clients_before_it_stops(version: str) -> None:
                     client.set(key, "written")
                 time.sleep(0.05)
             redirects = client.info("errorstats")["errorstat_MOVED"]["count"]
+            connected = {entry["name"] for entry in client.client_list()}
         assert hook.result() == "prestop.sh: switchover complete: the server is a replica now"
         assert redirects > 15
+        assert FIRST_COMMANDS.keys() - connected == {"minimal"}
 
 
 def test_switchover_is_retried_promptly_when_vote_request_is_lost() -> None:

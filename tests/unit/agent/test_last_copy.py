@@ -132,19 +132,30 @@ def test_wait_continues_while_server_is_briefly_unresponsive(kubernetes: FakeKub
 
 
 @pytest.mark.parametrize(
-    ("counts", "later", "promoted"),
-    [([0], REPLICA, False), ([4, 4, 5, 9, 9], REPLICA, False), ([4, 4], NO_REPLICAS, True)],
-    ids=["unused", "until no client is redirected", "promoted meanwhile"],
+    ("counts", "later", "closes"),
+    [
+        ([0], REPLICA, 0),
+        ([4, 4, 4], REPLICA, 0),
+        ([4, 4, 5, 6, 6], REPLICA, 1),
+        ([4, 4, 5, 5, 8, 9, 9], REPLICA, 1),
+        ([4, 4], NO_REPLICAS, 0),
+    ],
+    ids=["unused", "already quiet", "quiet once closed", "until no client is redirected", "promoted meanwhile"],
 )
 @pytest.mark.usefixtures("kubernetes")
-def test_replica_waits_while_it_redirects_clients(counts: list[int], later: tuple[str, ...], *, promoted: bool) -> None:
+def test_replica_waits_while_it_redirects_clients(
+    monkeypatch: pytest.MonkeyPatch, counts: list[int], later: tuple[str, ...], closes: int
+) -> None:
     first, rest = (ServerState(0, ServerPhase.SERVING, 0, 0, info="\n".join(one).encode()) for one in (REPLICA, later))
+    close = Mock(return_value=1)
+    monkeypatch.setattr(last_copy, "close_minimal_clients", close)
     link = MagicMock()
     link.__enter__().execute.side_effect = [[b"errorstat_MOVED:count=%d" % count] for count in counts]
     monitor = Mock(refresh=Mock(side_effect=chain([first], repeat(rest))))
     local = fake_local(environment=ENV, monitor=monitor, api=FakeKubernetes, connect=lambda: link)
-    assert LastCopyGuard(local, Mock(), Mock()).await_clients() is promoted
+    assert LastCopyGuard(local, Mock(), Mock()).await_clients() is (later == NO_REPLICAS)
     assert link.__enter__().execute.call_count == len(counts)
+    assert close.call_count == closes
 
 
 def test_loading_replica_does_not_end_wait(kubernetes: FakeKubernetes) -> None:

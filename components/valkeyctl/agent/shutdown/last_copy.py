@@ -20,8 +20,8 @@ from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.peers.shard import other_members, surviving_hosts
-from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.shutdown.redirects import close_minimal_clients, count_redirects
 from valkeyctl.agent.shutdown.rules import (
     EXIT_S,
     RESERVE_S,
@@ -36,8 +36,7 @@ from valkeyctl.agent.shutdown.rules import (
 from valkeyctl.agent.shutdown.write_hold import WriteHold
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import redirect_count
-from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.model import Address, pluralize
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import SHORT_WRITE_TIMEOUT_S
 from valkeyctl.kube.api.errors import ApiForbiddenError
@@ -159,31 +158,28 @@ class LastCopyGuard:
         """Block while the local server is a replica that still replies `MOVED`. Never raises.
 
         The clients then have an outdated slot map, and a request to a deleted Pod's address ends only by a timeout.
-        Returns whether the server has become a primary meanwhile.
+        Clients that might never reload that map are disconnected, once. Returns whether the server has become a primary
+        meanwhile.
         """
         first = self._local.monitor.refresh(QUERY_S)
-        if not (first.is_replica and self._redirects()):
+        if not (first.is_replica and count_redirects(self._local)):
             return False
         remaining_s = self._shard().wait_s - self._elapsed_s
         timeout_s = max(MIN_REDIRECT_S, min(remaining_s, MAX_REDIRECT_S))
         previous = 0
+        has_closed_clients = False
         for state in self._states(first, Poll("the clients to follow the redirection", timeout_s, QUIET_S)):
             if not state.is_replica:
                 return state.serving
-            if (redirects := self._redirects()) <= previous:
+            if (redirects := count_redirects(self._local)) <= previous:
                 break
-            if previous:
-                self._log.info(SOURCE, "delaying shutdown: clients still send commands to this replica, and get MOVED")
+            if previous and not has_closed_clients:
+                closed = pluralize(close_minimal_clients(self._local), "connection")
+                self._log.info(SOURCE, f"delaying shutdown: clients still get MOVED; closed {closed} without lib-name")
+                has_closed_clients = True
+                redirects = count_redirects(self._local)
             previous = redirects
         return False
-
-    def _redirects(self) -> int:
-        """Return the number of `MOVED` replies that the local server has sent, or 0 if it does not respond."""
-        try:
-            with self._local.connect() as link:
-                return redirect_count(info_fields(link.execute(("INFO", "errorstats"))[0]))
-        except (OSError, MalformedReplyError):
-            return 0
 
     def _await_response(self) -> ServerState:
         """Return the server's state once it responds, or its last known one after `UNRESPONSIVE_S`."""
