@@ -2,6 +2,9 @@
 
 Each revision in turn deploys a 3x1 cluster on the same Kubernetes cluster, fills it, changes it under a writer, and
 destroys it. The CPU time is that of the whole machine, so it includes the Pods and Kubernetes itself.
+
+`--disruptions` instead measures a rollout, and a primary's Pod that is deleted or falls silent. Its writer corrects
+only the slot that a `MOVED` names.
 """
 
 import os
@@ -20,6 +23,8 @@ from dev.bench.cluster_operations import RESOURCES
 from dev.bench.namespaces import temporary_sandbox
 from dev.bench.record import argument_parser, core_ms, print_sample, save
 from dev.bench.table import Row, report
+from tests.e2e.harness import pod_processes, probe
+from tests.e2e.harness.client import minimal
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube
@@ -41,6 +46,12 @@ CHANGES: dict[str, dict[str, Any]] = {
 QUICK_UPDATES = (NO_OP, SWITCHOVER)
 #: The number of successive Pod starts for which a command waits. Each has an allowance of its own.
 POD_STARTS = {"create": 1, "scale-out": 1, "rollout": SHARDS * (REPLICAS + 1)}
+ROLLOUT, DELETION, SILENCE = "rollout", "delete a primary's Pod", "write gap of a silent Pod"
+#: The targets of `--disruptions`. The ratios refer to release 0.3.0.
+MAX_RATIOS = {ROLLOUT: 1 / 2, DELETION: 1 / 3}
+MAX_GAPS_S = {SILENCE: 4}
+SMALL_VALUE_BYTES = 100
+SILENCE_S = 15
 
 
 @dataclass(frozen=True)
@@ -70,13 +81,44 @@ def measure(sandbox: Sandbox, revision: str, keys: int, updates: Sequence[str]) 
     if lost := client.lost(INSTANCE, writes.acknowledged):
         raise AssertionError(f"{revision} lost {len(lost)} acknowledged writes")
     client.remove()
-    yield timed("delete all Pods", partial(_replace_all_pods, sandbox))
+    pods = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(SHARDS) for ordinal in range(REPLICAS + 1)]
+    yield timed("delete all Pods", partial(_replace_pods, sandbox, pods))
     yield timed("destroy", stack.destroy)
 
 
-def _replace_all_pods(sandbox: Sandbox) -> None:
-    """Delete all Pods at once, and wait until their replacements are Ready."""
-    pods = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(SHARDS) for ordinal in range(REPLICAS + 1)]
+def measure_disruptions(sandbox: Sandbox, revision: str, keys: int) -> Iterator[Sample]:
+    """Cause each disruption once. Raises AssertionError for a failure, or if a planned one loses a write."""
+    stack = sandbox.stack(config=small(shards=SHARDS, replicas=REPLICAS, resources=RESOURCES))
+    stack.up()
+    client = sandbox.client(stack)
+    client.fill(INSTANCE, keys, SMALL_VALUE_BYTES)
+    writing = partial(client.writing, minimal(INSTANCE), every_ms=20, max_gap_ms=None)
+    with writing() as writes:
+        yield _timed(revision, DELETION, partial(_replace_pods, sandbox, [_find_primary(sandbox)]))
+        stack.merge(INSTANCE, **CHANGES[ROLLOUT])
+        yield _timed(revision, ROLLOUT, partial(stack.up, timeout_s=ROLLOUT_TIMEOUT_S))
+    if lost := client.lost(INSTANCE, writes.acknowledged):
+        raise AssertionError(f"{revision} lost {len(lost)} acknowledged writes")
+    primary = _find_primary(sandbox)
+    with ExitStack() as frozen, writing() as writes:
+        for pattern in (pod_processes.AGENT, pod_processes.SERVER):
+            process = pod_processes.one(sandbox.namespace, primary, pattern)
+            frozen.callback(process.thaw)
+            process.freeze()
+        time.sleep(SILENCE_S)
+    gap = Sample(revision, SILENCE, round(writes.gap_ms / 1000, 2), cpu_s=0)
+    print_sample(gap)
+    yield gap
+
+
+def _find_primary(sandbox: Sandbox) -> str:
+    """Wait until the cluster is Ready, and return the name of a primary's Pod."""
+    nodes = probe.eventually_ready(sandbox.kube, sandbox.namespace, INSTANCE, SHARDS, timeout_s=ROLLOUT_TIMEOUT_S)
+    return min(node.pod for node in nodes.values() if node.is_primary)
+
+
+def _replace_pods(sandbox: Sandbox, pods: Sequence[str]) -> None:
+    """Delete the Pods at once, and wait until their replacements are Ready."""
     delete_pods(sandbox.kube, sandbox.namespace, pods)
     wait = ("wait", "--for=condition=Ready", f"--timeout={ROLLOUT_TIMEOUT_S}s", "pod", *pods)
     sandbox.kube.kubectl(sandbox.namespace, *wait, timeout_s=ROLLOUT_TIMEOUT_S)
@@ -118,6 +160,25 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
     return [*table, Row(f"{SWITCHOVER} against {NO_OP}", "s", switchover, no_op, max_ratio=MAX_SWITCHOVER_RATIO)]
 
 
+def disruption_rows(samples: Sequence[Sample]) -> list[Row]:
+    """Compare the disruptions of the working tree with those of each other revision."""
+    wall: dict[tuple[str, str], list[float]] = {}
+    for sample in samples:
+        wall.setdefault((sample.operation, sample.revision), []).append(sample.wall_s)
+    return [
+        Row(
+            f"{operation} against {revision}",
+            "s",
+            wall[operation, WORKING_TREE],
+            baseline,
+            at_most=MAX_GAPS_S.get(operation),
+            max_ratio=MAX_RATIOS.get(operation) if revision == RELEASE else None,
+        )
+        for (operation, revision), baseline in wall.items()
+        if revision != WORKING_TREE
+    ]
+
+
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
     parser = argument_parser("revisions", __doc__)
@@ -126,7 +187,10 @@ def main() -> int:
     )
     parser.add_argument("--keys", type=int, default=200_000, help="number of initial keys (default: %(default)s)")
     parser.add_argument("--quick", action="store_true", help="omit the scaling and the rollout")
+    parser.add_argument("--disruptions", action="store_true", help="measure disruptions instead of the commands")
     arguments = parser.parse_args()
+    if arguments.disruptions and arguments.keep:
+        parser.error("--keep stores only the times of the commands; omit it with --disruptions")
     updates = QUICK_UPDATES if arguments.quick else tuple(CHANGES)
     samples: list[Sample] = []
     with ExitStack() as folders:
@@ -134,10 +198,13 @@ def main() -> int:
         for _ in range(arguments.runs):
             for revision, folder in {**others, WORKING_TREE: CHECKOUT}.items():
                 with temporary_sandbox(Kube(), "revisions", folder) as sandbox:
-                    samples += measure(sandbox, revision, arguments.keys, updates)
+                    if arguments.disruptions:
+                        samples += measure_disruptions(sandbox, revision, arguments.keys)
+                    else:
+                        samples += measure(sandbox, revision, arguments.keys, updates)
     if arguments.keep:
         save("revisions", samples)
-    return report(rows(samples))
+    return report(disruption_rows(samples) if arguments.disruptions else rows(samples))
 
 
 if __name__ == "__main__":

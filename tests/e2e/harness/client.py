@@ -1,7 +1,7 @@
 """A Valkey client Pod that runs `client_script` with valkey-py inside the Kubernetes cluster.
 
-A `host` argument is the Service name of a Valkey cluster, or a result of `service`, `persistent_connection` or
-`sentinels`.
+A `host` argument is the Service name of a Valkey cluster, or a result of `minimal`, `service`,
+`persistent_connection` or `sentinels`.
 """
 
 import base64
@@ -43,6 +43,11 @@ def _archive() -> str:
         for path in sorted(package.rglob("*.py")):
             archive.write(path, path.relative_to(package.parent))
     return base64.b64encode(data.getvalue()).decode()
+
+
+def minimal(name: str) -> str:
+    """Return the `host` value for a writer to the cluster `name` that corrects only the slot that a `MOVED` names."""
+    return f"minimal:{name}"
 
 
 def service(name: str) -> str:

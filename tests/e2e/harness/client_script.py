@@ -2,6 +2,7 @@
 
 HOST is one of:
   NAME: the Service of a Valkey cluster.
+  minimal:NAME: the same, for `record` with a `MinimalClusterClient`.
   one:NAME: a Service or Pod address of a standalone server.
   kept:NAME: the same, but `record` keeps its connection after an error reply.
   sentinel:SERVICE/NAME: the primary that the Sentinels behind SERVICE monitor as NAME.
@@ -48,6 +49,7 @@ PASSWORD = Path("/password") / os.environ.get("PASSWORD_KEY", "password")
 SENTINELS_PASSWORD = Path("/sentinel/password")
 CA_CERTIFICATE = Path("/tls/ca.crt")
 SOCKET_TIMEOUT_S = 5
+MINIMAL_TIMEOUT_S = 1
 # Seconds that a write may still take after the stop file appears.
 LAST_WRITE_S = 2
 VERIFY_BATCH = 1000
@@ -59,6 +61,8 @@ def client_of(host: str, *, strict: bool = False) -> Any:
     kind, colon, rest = host.partition(":")
     if not colon:
         return cluster(host, strict=strict)
+    if kind == "minimal":
+        return MinimalClusterClient(rest)
     return via_sentinels(*rest.split("/")) if kind == "sentinel" else single(rest)
 
 
@@ -101,6 +105,39 @@ def cluster(host: str, *, strict: bool) -> Any:
 
     retries: dict[str, Any] = {"cluster_error_retry_attempts": 0} if strict else {}
     return ValkeyCluster(host=host, port=6379, **retries, **_options())
+
+
+class MinimalClusterClient:
+    """A client that loads the slot map once, and then corrects only the slot that a `MOVED` names.
+
+    `record` replaces it after any other error.
+    """
+
+    def __init__(self, service: str) -> None:
+        self._valkey: Any = importlib.import_module("valkey")
+        self._service = service
+        self._owners: dict[int, str] = {}
+        self._connections: dict[str, Any] = {}
+
+    def set(self, key: str, value: str) -> None:
+        if not self._owners:
+            for first, last, primary, *_ in self._execute(self._service, "CLUSTER", "SLOTS"):
+                self._owners |= dict.fromkeys(range(first, last + 1), primary[0])
+        slot = self._valkey.crc.key_slot(key.encode())
+        try:
+            self._execute(self._owners.get(slot, self._service), "SET", key, value)
+        except self._valkey.ResponseError as error:
+            if not str(error).startswith("MOVED"):
+                raise
+            self._owners[slot] = str(error).split()[2].rpartition(":")[0]
+            self._execute(self._owners[slot], "SET", key, value)
+
+    def _execute(self, host: str, *command: str) -> Any:
+        if host not in self._connections:
+            options = _options() | {"socket_timeout": MINIMAL_TIMEOUT_S, "socket_connect_timeout": MINIMAL_TIMEOUT_S}
+            self._connections[host] = self._valkey.Connection(host=host, lib_name=None, lib_version=None, **options)
+        self._connections[host].send_command(*command)
+        return self._connections[host].read_response()
 
 
 def write(host: str, first: int, count: int) -> list[int]:
