@@ -18,7 +18,7 @@ from tests.dataplane.servers import NEWEST, PORT, new_address
 from tests.desired_states import group_state
 from tests.timeouts import LONG_WAIT_S
 from valkeyctl.agent.env import AGENT_PORT
-from valkeyctl.agent.failover.delegated import PATH, VALID_S, Delegation
+from valkeyctl.agent.failover.delegated import VALID_S
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, PooledServer
 from valkeyctl.dataplane.connection.wire import open_tcp
 from valkeyctl.dataplane.errors import UnreachableError
@@ -26,6 +26,7 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.apply import apply_all
 from valkeyctl.dataplane.replication.clients import Participant, PlannedSwitchover
 from valkeyctl.dataplane.replication.steps import Switchover
+from valkeyctl.kube.records.delegation import PATH, Delegation
 from valkeyctl.operations.pods.agents import AgentRefusedError, request_agent
 from valkeyctl.operations.primary import delegation
 from valkeyctl.operations.primary.delegation import SwitchoverDelegate

@@ -15,7 +15,6 @@ from tests.unit.agent.environments import environment
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.pickles import CHECKOUT, pickled_paths
 from valkeyctl.agent import http
-from valkeyctl.agent.failover.delegated import Delegation, DelegationResult
 from valkeyctl.agent.failover.lease import peers as lease_peers
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.api import PATH, PeerApi
@@ -31,6 +30,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.leases import primary, reconcile
 from valkeyctl.kube.leases.holder import Holder
 from valkeyctl.kube.records import desired_state, status
+from valkeyctl.kube.records.delegation import PATH, Delegation, DelegationResult
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state, render_desired_state
 from valkeyctl.kube.records.serialization import decode, encode
 from valkeyctl.operations import teardown

@@ -1,19 +1,13 @@
-"""The switchover that `pulumi up` has planned and the primary's agent runs, next to the servers (ADR 0014).
-
-The request is signed with the password of `_operator`, whose holder could send the same commands itself. It carries a
-reading of the Pod's own clock, so a replayed or long-delayed request is refused without comparing two machines' clocks.
-"""
+"""The switchover that `pulumi up` has planned and the primary's agent runs, next to the servers (ADR 0014)."""
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import json
 import threading
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from http import HTTPStatus
 
 from valkeyctl.agent.http import Request, Response
@@ -29,50 +23,17 @@ from valkeyctl.dataplane.replication.clients import Participant, PlannedSwitchov
 from valkeyctl.dataplane.replication.switchover import SwitchoverDriver
 from valkeyctl.dataplane.sentinel.driver import SentinelSwitchoverDriver
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.kube.records.serialization import decode, encode
+from valkeyctl.kube.records.delegation import Delegation, DelegationResult
+from valkeyctl.kube.records.serialization import encode
 
-PATH = "/switchover"
 VALID_S = 8.0
 """Seconds after `issued_at` within which the agent starts the switchover."""
-_PURPOSE = b"valkeyctl switchover 1"
 _PROBE = ("INFO", "server")
 _SOURCE = "switchover"
 
 
-@dataclass(frozen=True)
-class Delegation:
-    """A request to run a switchover. `issued_at` is the Unix time in seconds according to the primary's `INFO`."""
-
-    switchover: PlannedSwitchover
-    issued_at: float
-
-    def signed(self, password: bytes) -> str:
-        """Return the body of the request: a line with the signature, and then the JSON document."""
-        document = json.dumps(encode(self))
-        return f"{_signature(document.encode(), password)}\n{document}"
-
-    @staticmethod
-    def verified(body: bytes, passwords: Iterable[bytes]) -> Delegation:
-        """Parse the result of `signed`. Raises ValueError if it is invalid, or signed with none of `passwords`."""
-        signature, _, document = body.partition(b"\n")
-        if not any(hmac.compare_digest(signature, _signature(document, password).encode()) for password in passwords):
-            raise ValueError("not signed with this instance's key")
-        return decode(Delegation, json.loads(document))
-
-
-def _signature(document: bytes, password: bytes) -> str:
-    return hmac.new(hmac.digest(password, _PURPOSE, hashlib.sha256), document, hashlib.sha256).hexdigest()
-
-
-@dataclass(frozen=True)
-class DelegationResult:
-    """The response after an attempt. `problem` is why the switchover failed, or ""."""
-
-    problem: str = ""
-
-
 class DelegatedSwitchover:
-    """The handler of `PATH`. It runs one switchover at a time, and finishes it even if the caller disconnects."""
+    """The handler of a `Delegation`. It runs one switchover at a time, and finishes it even if the caller disconnects."""
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, routing: Routing) -> None:
         self._local = local

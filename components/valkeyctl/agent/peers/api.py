@@ -10,8 +10,6 @@ an action.
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -20,6 +18,7 @@ from valkeyctl.agent import http
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.server.datadir import NodeTableError
+from valkeyctl.dataplane.auth.signing import Signer
 from valkeyctl.dataplane.model import Member
 
 _PURPOSE = b"valkeyctl agents 1"
@@ -35,8 +34,6 @@ _FROM = "valkeyctl-from"
 _NONCE = "valkeyctl-nonce"
 _SIGNATURE = "valkeyctl-signature"
 _NONCE_LENGTHS = range(16, 65)
-_MAX_SIGNATURES = 8
-"""The maximum number of signatures that are checked per message."""
 
 
 class InvalidMessageError(Exception):
@@ -109,27 +106,26 @@ class PeerApi:
 
         return respond
 
-    def _signatures(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> list[str]:
-        """Return one HMAC per password. `kind` is "request" or "response", so that neither can pass as the other.
-
-        The key that is derived from a password is valid only for the peer API of this instance.
-        """
+    def _signer(self) -> Signer:
+        """Return the current keys, which are valid only for the peer API of this instance."""
         scope = b"\0".join((_PURPOSE, self.environment.namespace.encode(), self.environment.instance.encode()))
-        keys = (hmac.digest(password, scope, hashlib.sha256) for password in self.passwords())
+        return Signer(scope, self.passwords())
+
+    def _signed_bytes(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> bytes:
+        """Return what a signature covers. `kind` is "request" or "response", so that neither can pass as the other."""
         # Only the body can contain a newline, so the signed bytes are unambiguous.
         head = "\n".join((self.topic + kind, sender, receiver, nonce))
-        return [hmac.new(key, head.encode() + b"\n" + body, hashlib.sha256).hexdigest() for key in keys]
+        return head.encode() + b"\n" + body
 
     def _sign(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> str:
-        signatures = self._signatures(kind, sender, receiver, nonce, body)
+        signatures = self._signer().sign(self._signed_bytes(kind, sender, receiver, nonce, body))
         if not signatures:
             raise InvalidMessageError("cannot sign the message: no password is mounted yet")
-        return " ".join(signatures)
+        return signatures
 
     def _verify(self, kind: str, sender: str, receiver: str, nonce: str, message: http.Request | http.Response) -> None:
-        signed = message.headers.get(_SIGNATURE, "").split(" ")[:_MAX_SIGNATURES]
-        expected = self._signatures(kind, sender, receiver, nonce, message.body)
-        if not any(hmac.compare_digest(given.encode(), valid.encode()) for given in signed for valid in expected):
+        signed = self._signed_bytes(kind, sender, receiver, nonce, message.body)
+        if not self._signer().is_valid(signed, message.headers.get(_SIGNATURE, "").encode()):
             raise InvalidMessageError("not signed with this instance's key")
 
     def _decode_status(self, body: bytes, sender: str) -> MemberStatus:

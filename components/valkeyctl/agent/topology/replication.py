@@ -33,6 +33,7 @@ from valkeyctl.agent.source.follower import SourceFollower
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads, Worker
+from valkeyctl.kube.records import delegation
 from valkeyctl.kube.records.serialization import encode
 
 SOURCE_INTERVAL_S = 1.0
@@ -108,7 +109,7 @@ class ReplicationAgent:
             source_report.PATH: self._source.handle_request,
         }
         if not self.mode.changes_roles:
-            own[delegated.PATH] = delegated.DelegatedSwitchover(self.local, self._group, self._router).respond
+            own[delegation.PATH] = delegated.DelegatedSwitchover(self.local, self._group, self._router).respond
         return {**own, **self.mode.routes()}
 
     def start(self, threads: Threads) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from valkeyctl.agent.env import AGENT_PORT
-from valkeyctl.agent.failover.delegated import PATH, Delegation, DelegationResult
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, PooledServer
 from valkeyctl.dataplane.errors import ConnectFailedError, ReplyError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.replication.clients import PlannedSwitchover
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.portforward import open_tunnel
+from valkeyctl.kube.records.delegation import PATH, Delegation, DelegationResult
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.pods.agents import AgentRefusedError, request_agent
 

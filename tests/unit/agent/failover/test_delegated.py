@@ -7,10 +7,11 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from valkeyctl.agent.failover.delegated import PATH, DelegatedSwitchover, Delegation
+from valkeyctl.agent.failover.delegated import DelegatedSwitchover
 from valkeyctl.agent.http import Request
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.replication.clients import Participant, PlannedSwitchover
+from valkeyctl.kube.records.delegation import PATH, Delegation
 
 SERVER = Participant(0, "server", "server", "10.0.0.1", 6379)
 SENTINEL = Participant(0, "sentinel", "sentinel", "10.0.0.2", 26379)
