@@ -257,9 +257,10 @@ class Client:
         #: Sent with the first pipeline, which saves a round trip.
         self._preamble: list[Command] = [NO_EVICT] if dialer.credentials.user == OPERATOR else []
         with translating_errors(endpoint):
-            self._client: valkey.Valkey = dialer.dial(endpoint, timeout_s)
+            #: The result of `Dialer.dial`.
+            self.dialed: valkey.Valkey = dialer.dial(endpoint, timeout_s)
             # A client without a dedicated connection takes one from its pool.
-            connection = self._client.connection or self._client.connection_pool.get_connection("")
+            connection = self.dialed.connection or self.dialed.connection_pool.get_connection("")
             self._connection = cast("Connection", connection)
 
     def execute(self, commands: Sequence[Command]) -> list[Reply]:
@@ -301,6 +302,6 @@ class Client:
         self._closed = True
         try:
             self._connection.disconnect()
-            self._client.close()
+            self.dialed.close()
         except Exception:  # noqa: BLE001, S110  # errors from closing a broken connection are irrelevant
             pass

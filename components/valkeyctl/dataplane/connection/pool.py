@@ -12,6 +12,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer, raise_errors
+from valkeyctl.dataplane.connection.reuse import ReusingDialer
 from valkeyctl.dataplane.info import DiskProblem, StillLoadingError
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
 from valkeyctl.dataplane.settings import parse_config_get
@@ -192,16 +193,22 @@ class ConnectionPool:
             session.close()
 
     def close(self) -> None:
-        """Close all connections, including those of the child pools."""
+        """Close all connections, including those of the child pools. A `ReusingDialer` gets the idle ones instead."""
         with self._lock:
-            sessions = [*self._idle.values(), *self._busy.values()]
+            idle = list(self._idle.values())
+            busy = list(self._busy.values())
             self._idle.clear()
             self._busy.clear()
             slow_pools, self._slow_pools = self._slow_pools, {}
         for pool in slow_pools.values():
             pool.close()
-        for session in sessions:
+        for session in busy:
             session.close()
+        for session in idle:
+            if isinstance(self._dialer, ReusingDialer):
+                self._dialer.keep(session, self._timeout_s)
+            else:
+                session.close()
 
     def __enter__(self) -> Self:
         return self
