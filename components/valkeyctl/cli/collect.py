@@ -24,7 +24,13 @@ from valkeyctl.cli.members import (
     source_overview,
     with_limits,
 )
-from valkeyctl.cli.memory import MEMORY_HEADROOM, guard_conditions, limit_conditions, memory_conditions
+from valkeyctl.cli.memory import (
+    MEMORY_HEADROOM,
+    guard_conditions,
+    limit_conditions,
+    memory_conditions,
+    read_pod_warnings,
+)
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
@@ -279,6 +285,9 @@ def overview(found: FoundInstance, transport: str) -> Overview:
         partial(found.dialer, transport),
         partial(password_conditions, found.discovery),
         partial(code_conditions, found.api, found.namespace, found.instance),
+        partial(backup_overview, found.api, found.namespace, found.instance, found.status or InstanceStatus("")),
+        partial(read_pod_warnings, found.discovery),
+        lambda: _with_nodes(found.discovery, read_pod_states(found.discovery, found.desired.members)),
         *observation_reads(found.discovery, found.desired),
     ):
         return _overview(found, transport)

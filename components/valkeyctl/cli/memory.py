@@ -17,7 +17,7 @@ from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, join_truncated
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import age_s, path_of
+from valkeyctl.kube.api.objects import Object, age_s, path_of
 from valkeyctl.kube.labels import SERVER_CONTAINER, MemoryEvent
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
@@ -63,6 +63,12 @@ def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
     return (Condition("MemoryAvailable", Status.FALSE, "MaxmemoryReached", message),)
 
 
+def read_pod_warnings(discovery: MemberDiscovery) -> list[Object]:
+    """List the warning Events of the namespace's Pods. Raises KubeError."""
+    query = {"fieldSelector": "type=Warning,involvedObject.kind=Pod"}
+    return discovery.api.items(path_of("v1", "events", discovery.namespace), query)
+
+
 def guard_conditions(discovery: MemberDiscovery, dialer: Dialer, outcomes: Iterable[object]) -> Iterator[Condition]:
     """Yield false conditions for the recent actions of the memory guard, and for a stall that it would cause.
 
@@ -71,8 +77,7 @@ def guard_conditions(discovery: MemberDiscovery, dialer: Dialer, outcomes: Itera
     servers = [one for one in outcomes if isinstance(one, NodeView | ServerView)]
     latest: dict[str, str] = {}
     with suppress(KubeError):
-        query = {"fieldSelector": "type=Warning,involvedObject.kind=Pod"}
-        events = discovery.api.items(path_of("v1", "events", discovery.namespace), query)
+        events = read_pod_warnings(discovery)
         pods = {server.endpoint.pod for server in servers}
         for event in sorted(events, key=lambda one: str(one.get("lastTimestamp"))):
             is_ours = event.get("reason") in _REPORTED and event["involvedObject"].get("name") in pods

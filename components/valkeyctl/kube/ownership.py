@@ -18,7 +18,7 @@ from valkeyctl.kube.pods.workloads import kind_of, workload_path
 
 #: The kinds in an instance that belong to no namespace.
 CLUSTER_SCOPED = frozenset({"ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"})
-_MAX_PARALLEL = 4
+_MAX_PARALLEL = 16
 
 
 @dataclass(frozen=True, order=True)

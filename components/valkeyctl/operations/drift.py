@@ -6,6 +6,7 @@ An unreachable instance is a result, not an exception.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -25,11 +26,11 @@ from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.auth.secret_distribution import describe_drift
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.pods.prefetch import observation_reads
-from valkeyctl.operations.props import endpoint_outputs
+from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.release import release_after_update
 from valkeyctl.operations.rollout.interim import with_remaining_replicas
 from valkeyctl.operations.scale_in.replicas import departing_members
-from valkeyctl.operations.session import kube_client, reading_once
+from valkeyctl.operations.session import dialer_of, kube_client, read_published_state, reading_once
 from valkeyctl.operations.topology.external import with_external_addresses
 from valkeyctl.operations.updater import DriftQuery, Observation, Topology, health_outputs
 
@@ -71,22 +72,12 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
     try:
         api = kube_client(ref)
         topology = with_external_addresses(topology, api)
-        status = read_status(api, ref.namespace, ref.instance)
-        formed = query.formed and not (status and status.original)
-        query = replace(query, formed=formed or bool(status and status.formed))
-        config_map = api.find(desired_state_path(ref.namespace, ref.instance))
-        published = False
-        with suppress(DesiredStateError):
-            current = None if config_map is None else parse_desired_state(config_map, ref.instance)
-            release = release_after_update(current.release if current else "", paused=topology.desired.paused)
-            published = current == replace(topology.desired.published(formed=query.formed), release=release)
-        # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
-        if not topology.desired.paused and parse_lockout(config_map):
-            published = False
-        reads = observation_reads(MemberDiscovery(api, ref.namespace, ref.instance), topology.desired)
-        if not query.spec_changed:
-            reads.append(partial(describe_drift, topology.desired, api))
-        with prefetching(*reads):
+        api.load_credentials()
+        with prefetching(*_reads(topology.desired, query, api)):
+            status = read_status(api, ref.namespace, ref.instance)
+            formed = query.formed and not (status and status.original)
+            query = replace(query, formed=formed or bool(status and status.formed))
+            published = _is_published(topology.desired, api, formed=query.formed)
             is_paused = topology.desired.paused
             observation = _compare_paused(topology, api) if is_paused else _compare_running(topology, status, query)
     except ValkeyctlError as error:
@@ -104,6 +95,31 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
     if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
     return replace(observation, published=published)
+
+
+def _reads(desired: AssignmentInputs, query: DriftQuery, api: Api) -> list[Callable[[], object]]:
+    """Return the reads of a comparison that do not depend on the status."""
+    ref = desired.ref
+    reads = observation_reads(MemberDiscovery(api, ref.namespace, ref.instance), desired)
+    reads.append(partial(read_published_state, api, ref))
+    if not desired.paused:
+        reads.append(partial(dialer_of, ref, api))
+    if not query.spec_changed:
+        reads.append(partial(describe_drift, desired, api))
+    return reads
+
+
+def _is_published(desired: AssignmentInputs, api: Api, *, formed: bool) -> bool:
+    """Return whether the agents have the desired state that an update would leave. Raises KubeError."""
+    config_map = api.find(desired_state_path(desired.namespace, desired.instance))
+    # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
+    if not desired.paused and parse_lockout(config_map):
+        return False
+    with suppress(DesiredStateError):
+        current = None if config_map is None else parse_desired_state(config_map, desired.instance)
+        release = release_after_update(current.release if current else "", paused=desired.paused)
+        return current == replace(desired.published(formed=formed), release=release)
+    return False
 
 
 def _compare_running(topology: Topology, status: InstanceStatus | None, query: DriftQuery) -> Observation:

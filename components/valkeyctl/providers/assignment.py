@@ -14,6 +14,7 @@ Kubernetes only starts the servers. These resources give them their roles and sl
 from __future__ import annotations
 
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, ClassVar
 
@@ -156,15 +157,18 @@ class AssignmentProvider(Provider):
         if request.run.has_downtime.get(news["owner"]):
             return True
         preview.log_changed_inputs(olds, news, engine)
-        has_rejected_tokens = preview.log_agents(olds, news, engine)
 
         spec_changed = bool(changed(olds, news, input_keys()))
-        if spec_changed:
-            observed = self._observe_before_change(olds, news, request)
-        else:
-            # Equal inputs do not imply an unchanged instance.
-            query = replace(_drift_query(olds, news), moving=EMPTY)
-            observed = read_drift(self.topology(olds, news), query, was_ready=is_ready(olds))
+        with ThreadPoolExecutor(max_workers=1) as pool:
+            agents = pool.submit(preview.query_agents, olds, news)
+            if spec_changed:
+                observed = self._observe_before_change(olds, news, request)
+            else:
+                # Equal inputs do not imply an unchanged instance.
+                query = replace(_drift_query(olds, news), moving=EMPTY)
+                observed = read_drift(self.topology(olds, news), query, was_ready=is_ready(olds))
+        preview.log_agents(olds, agents.result(), engine)
+        has_rejected_tokens = bool(agents.result().rejected)
         if observed is None:
             return True
         preview.log_steps(olds, news, observed, engine)

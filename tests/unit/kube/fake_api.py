@@ -13,11 +13,13 @@ import socket
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
+
+from valkeyctl.kube.api.client import READ_TIMEOUT_S
 
 Object = dict[str, Any]
 Fault = Callable[[str, str], int | float | None]
@@ -153,6 +155,7 @@ class FakeApi:
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self._server.daemon_threads = True
+        self._server.socket.listen(128)  # With the default of 5, further parallel connections wait for a second.
         self._thread = threading.Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True)
         self._thread.start()
 
@@ -172,6 +175,24 @@ class FakeApi:
         for connection in self._connections:
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
+
+    @contextmanager
+    def requiring_together(self, *parts: str) -> Generator[None]:
+        """Assert that requests with each of these `parts` in their path are in flight at one time during the block."""
+        awaited = set(parts)
+        barrier = threading.Barrier(len(parts), timeout=READ_TIMEOUT_S / 2)
+
+        def hold(_method: str, path: str) -> None:
+            with self._lock:
+                matched = {part for part in awaited if part in path}
+                awaited.difference_update(matched)
+            if matched:
+                barrier.wait()
+
+        self.fault = hold
+        yield
+        assert not awaited, f"not requested: {awaited}"
+        assert not barrier.broken, "the requests were sent one after the other"
 
     def put(self, path: str, body: Object) -> Object:
         """Store an object directly, as if another client had written it, and return it."""

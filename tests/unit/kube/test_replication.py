@@ -126,3 +126,18 @@ def test_no_sentinels_without_statefulset(api: Api, fake: FakeApi) -> None:
     fake.put(f"{PODS}/sessions-sentinel-0", pod(0))
     discovery = SentinelDiscovery(api, "valkey", "sessions-sentinel")
     assert (discovery(), discovery.existing_members()) == ({}, ())
+
+
+def test_sentinels_are_found_again_in_one_round_trip_but_never_by_a_former_selector(
+    discovery: SentinelDiscovery, fake: FakeApi
+) -> None:
+    fake.put(f"{PODS}/sessions-sentinel-0", pod(0))
+    fake.put(f"{PODS}/sessions-sentinel-1", pod(1, labels={"new": "label"}))
+    assert list(discovery()) == [sentinel(0)]
+    with fake.requiring_together("/statefulsets/", "/pods?"):
+        assert list(discovery()) == [sentinel(0)]
+
+    fake.put(f"{SETS}/sessions-sentinel", {"spec": {"selector": {"matchLabels": {"new": "label"}}}})
+    assert list(discovery()) == [sentinel(1)]
+    fake.remove(f"{SETS}/sessions-sentinel")
+    assert discovery() == {}

@@ -1,11 +1,9 @@
 """Tests for the responses that the parts of a read-only command share."""
 
-import threading
 from functools import partial
 
 import pytest
 
-from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError
@@ -39,12 +37,6 @@ def test_neither_a_transient_error_nor_a_change_by_the_caller_is_kept(fake: Fake
 
 def test_prefetched_reads_are_sent_together_and_once(fake: FakeApi, api: Api) -> None:
     api = api.with_snapshot(Snapshot())
-    both_in_flight = threading.Barrier(2, timeout=TIMEOUT_S)
-
-    def await_other_request(_method: str, _path: str) -> None:
-        both_in_flight.wait()
-
-    fake.fault = await_other_request
-    with prefetching(partial(api.get, ONE), partial(api.get, OTHER)):
+    with fake.requiring_together(ONE, OTHER), prefetching(partial(api.get, ONE), partial(api.get, OTHER)):
         assert (api.find(ONE), api.find(OTHER)) == (None, None)
     assert sorted(fake.seen) == [("GET", ONE), ("GET", OTHER)]

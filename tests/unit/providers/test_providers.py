@@ -507,3 +507,12 @@ def test_former_owner_cannot_delete_transferred_instance(
     monkeypatch.setattr("valkeyctl.providers.run.find_request_urn", lambda: renamed)
     provider().delete("id", state)
     assert fake.objects[STATUS]["data"]["destroying"] == "true"
+
+
+def test_preflight_sends_its_reads_together_and_once(fake: FakeApi) -> None:
+    news = cluster_inputs(fake, 3)
+    with fake.requiring_together("/leases?", "/pods?", "-backup-status", "-declared"):
+        assert PreflightProvider().check({}, news).failures == []
+    assert sorted(fake.seen) == sorted(set(fake.seen))
+    with fake.requiring_together("/statefulsets?", "-backup-status", "-declared"):
+        assert not PreflightProvider().diff("id", news, news).changes

@@ -134,6 +134,13 @@ class Api:
         api._snapshot = snapshot  # noqa: SLF001 - a copy of this object
         return api
 
+    def load_credentials(self) -> None:
+        """Obtain the credentials before parallel requests, each of which would run a failing plugin again.
+
+        Raises KubeconfigError.
+        """
+        self.connection.credentials.current()
+
     def __repr__(self) -> str:
         return f"Api({self.target.server}, {self.target.origin})"
 

@@ -166,7 +166,7 @@ def _tls_context(target: ApiTarget, credential: Credential) -> ssl.SSLContext:
 
 
 def _pool(target: ApiTarget, credential: Credential) -> urllib3.PoolManager:
-    settings: dict[str, Any] = {"maxsize": 16, "num_pools": 2}
+    settings: dict[str, Any] = {"maxsize": 32, "num_pools": 2}
     if urlsplit(target.server).scheme == "https":
         settings["ssl_context"] = _tls_context(target, credential)
         if target.tls_server_name:

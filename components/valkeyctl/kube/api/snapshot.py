@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from contextvars import copy_context
 from http import HTTPStatus
 
 from urllib3 import BaseHTTPResponse
@@ -42,9 +43,10 @@ class Snapshot:
 def prefetching(*reads: Callable[[], object]) -> Generator[None]:
     """Run `reads` in parallel with the block, which then finds their responses in the snapshot that both use.
 
-    Their results and errors are discarded. The block gets the same ones when it repeats a read.
+    Their results and errors are discarded. The block gets the same ones when it repeats a read. They run with
+    the caller's context variables, one of which may select the snapshot.
     """
     with ThreadPoolExecutor(max_workers=max(1, len(reads))) as pool:
         for read in reads:
-            pool.submit(read)
+            pool.submit(copy_context().run, read)
         yield

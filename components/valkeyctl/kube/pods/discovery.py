@@ -411,6 +411,7 @@ class SentinelDiscovery(PodDiscovery[Sentinel]):
     def __init__(self, api: Api, namespace: str, set_name: str, port: int = SENTINEL_PORT) -> None:
         super().__init__(api, namespace, port)
         self.set_name = set_name
+        self._last_selector = ""
 
     def workload(self) -> Object | None:
         """Read the StatefulSet. Returns None if it does not exist."""
@@ -426,9 +427,23 @@ class SentinelDiscovery(PodDiscovery[Sentinel]):
         return self.set_name
 
     def pods(self) -> list[Object]:
-        """List the Pods that the StatefulSet controls, in any state."""
+        """List the Pods that the StatefulSet controls, in any state.
+
+        The list with the previous selector is sent together with the read that confirms the selector.
+        """
+        expected = self._last_selector
+        with ThreadPoolExecutor(max_workers=1) as pool:
+            listed = pool.submit(self._selected_pods, expected)
+            current = self._read_selector()
+        self._last_selector = current
+        return listed.result() if current == expected else self._selected_pods(current)
+
+    def _read_selector(self) -> str:
+        """Return the StatefulSet's label selector, or "" if the StatefulSet does not exist."""
         labels = ((self.workload() or {}).get("spec") or {}).get("selector", {}).get("matchLabels") or {}
-        label_selector = ",".join(f"{name}={value}" for name, value in sorted(labels.items()))
+        return ",".join(f"{name}={value}" for name, value in sorted(labels.items()))
+
+    def _selected_pods(self, label_selector: str) -> list[Object]:
         return self._list_pods(label_selector) if label_selector else []
 
     def _member_named(self, pod: str) -> Sentinel | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import NamedTuple
@@ -202,10 +203,13 @@ class PodState:
 def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[PodState]:
     """Read the Pod state of each member or Sentinel, in the given order. Raises KubeError if a request fails."""
     pods = {discovery.member_of(pod): pod for pod in discovery.pods()}
-    workloads = {name_of(workload): workload for workload in discovery.workloads()}
+    # After the Pods, because a Pod that is newer than the copy of its workload would count as outdated.
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        claims = pool.submit(discovery.terminating_claims) if any(map(has_claim, pods.values())) else None
+        workloads = {name_of(workload): workload for workload in discovery.workloads()}
     kind = next(map(kind_of, workloads.values()), WorkloadKind.STATEFULSET)
     members = list(members)
-    deleted_claims = discovery.terminating_claims() if any(map(has_claim, pods.values())) else ()
+    deleted_claims = claims.result() if claims else ()
     states: list[PodState] = []
     for member in members:
         name = discovery.workload_of(member, kind)

@@ -23,7 +23,7 @@ from valkeyctl.operations.output.preview import (
     describe_misplaced_slots,
     describe_sentinel_changes,
 )
-from valkeyctl.operations.pods.agents import check_agents
+from valkeyctl.operations.pods.agents import AgentChecks, check_agents
 from valkeyctl.operations.props import (
     Props,
     changed,
@@ -94,21 +94,23 @@ def log_changed_inputs(olds: Props, news: Props, engine: Engine) -> None:
             engine.log_planned(line)
 
 
-def log_agents(olds: Props, news: Props, engine: Engine) -> bool:
-    """Warn if a failover would not work, and return whether the update has tokens to replace."""
-    if not is_formed(olds) or news.get("paused"):
-        return False
-    ref = instance_ref_of(news)
-    with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
-        api = client_of(news)
-        endpoints = MemberDiscovery(api, ref.namespace, ref.instance)().values()
-        checks = check_agents(api, ref.namespace, [endpoint.pod for endpoint in endpoints])
-        for condition in checks.conditions(is_ready=is_ready(olds)):
-            engine.warn(f"{condition.message}.")
-        if checks.rejected:
-            engine.log_planned(f"replace the rejected tokens of {pluralize(len(checks.rejected), 'agent')}")
-        return bool(checks.rejected)
-    return False
+def query_agents(olds: Props, news: Props) -> AgentChecks:
+    """Return the checks of the running agents. The result is empty if their Pods cannot be listed."""
+    if is_formed(olds) and not news.get("paused"):
+        ref = instance_ref_of(news)
+        with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+            api = client_of(news)
+            endpoints = MemberDiscovery(api, ref.namespace, ref.instance)().values()
+            return check_agents(api, ref.namespace, [endpoint.pod for endpoint in endpoints])
+    return AgentChecks({})
+
+
+def log_agents(olds: Props, checks: AgentChecks, engine: Engine) -> None:
+    """Warn if a failover would not work, and log the replacement of rejected tokens."""
+    for condition in checks.conditions(is_ready=is_ready(olds)):
+        engine.warn(f"{condition.message}.")
+    if checks.rejected:
+        engine.log_planned(f"replace the rejected tokens of {pluralize(len(checks.rejected), 'agent')}")
 
 
 def log_steps(olds: Props, news: Props, observed: Observation, engine: Engine) -> None:

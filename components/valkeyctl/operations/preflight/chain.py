@@ -19,6 +19,7 @@ from valkeyctl.operations.preflight import (
     lost,
     memory,
     pod_templates,
+    prefetch,
     quota,
     storage,
     temporary,
@@ -60,6 +61,7 @@ CHAIN = (
     Check(lost.refuse_lost_instance, UPDATE),
     # `create` and `update` repeat the checks of what another writer may have changed since `check`.
     Check(checks.check_platform, CHECK | CREATE | UPDATE),
+    Check(prefetch.prefetch_for_checks, CHECK, needs_servers=True),
     Check(checks.refuse_foreign_objects, CHECK | CREATE | UPDATE),
     Check(immutable.refuse_kubernetes_cluster_change, CHECK),
     Check(tls.refuse_issuer_change, CHECK),

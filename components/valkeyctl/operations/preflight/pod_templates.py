@@ -25,6 +25,7 @@ from valkeyctl.kube.pods.mutations import mutable_fields, with_mutations
 from valkeyctl.operations.change import Change, PodTemplate, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
 
+OPENSHIFT_API = "/apis/security.openshift.io"
 _CRON_JOB = "CronJob"
 _DRY_RUN = "?dryRun=All&fieldValidation=Strict"
 #: Path in a Pod → the spec key that is passed through to it.
@@ -268,7 +269,7 @@ def check_restricted_endpoints(new: PreflightInputs) -> bool:
 
     Raises ChangeRefusedError if the deployer lacks the permission, and KubeError.
     """
-    if not new.is_replication_group or new.api.find("/apis/security.openshift.io") is None:
+    if not new.is_replication_group or new.api.find(OPENSHIFT_API) is None:
         return False
     restricted = {"group": "discovery.k8s.io", "resource": "endpointslices", "subresource": "restricted"}
     for name in (primary_service_name(new.instance), replicas_service_name(new.instance)):

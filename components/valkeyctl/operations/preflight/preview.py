@@ -14,7 +14,7 @@ from valkeyctl.dataplane.model import Member, join_names, one_line
 from valkeyctl.kube.labels import FAILOVER, REPLICA
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.pause import describe_pause
-from valkeyctl.operations.preflight import lost, storage, temporary, volumes
+from valkeyctl.operations.preflight import lost, prefetch, storage, temporary, volumes
 from valkeyctl.operations.scale_in.replicas import preview_scale_in
 from valkeyctl.operations.session import reading_once
 
@@ -33,6 +33,8 @@ _TOPOLOGY_CHANGE_EFFECTS = {
 def preview(change: Change) -> bool:
     """Log the changes and the pending steps of fully known inputs, and return whether a step is pending."""
     new = change.new
+    if new.has_servers:
+        prefetch.prefetch_for_preview(new)
     changes = list[str]()
     pending = _preview_volumes(change)
     is_lost = False
