@@ -1,13 +1,13 @@
 """The cost of running Pulumi and valkeyctl far from the API server.
 
-Each scenario runs twice through a TCP relay: with an added round trip, and without one as the baseline. `commands` uses
-a `failover` instance on the local cluster. `migration` uses Valkey 8.1 processes, and needs no Kubernetes.
+Each operation runs twice in a row through a TCP relay: with an added round trip, and without one as the baseline.
+`commands` and `switchover` use a `failover` instance on the local cluster. `migration` uses Valkey 8.1 processes.
 """
 
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import closing
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from itertools import product
 from pathlib import Path
@@ -16,12 +16,14 @@ from typing import Any
 from dev.bench import servers
 from dev.bench.namespaces import temporary_sandbox
 from dev.bench.record import argument_parser, core_ms, print_sample, save
-from dev.bench.relay import DistantDialer, distant_api_server
+from dev.bench.relay import DistantDialer, Relay, distant_api_server
 from dev.bench.table import Row, report
 from tests.dataplane import cluster_helpers
 from tests.dataplane.scaling import meet_all, start_new_members
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.replication import FAILOVER, small, wrap_deployed
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.replication import FAILOVER, sentinel_section, small, wrap_deployed
+from tests.e2e.harness.sandbox import Sandbox
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
@@ -51,44 +53,86 @@ TIMEOUT_S = 600.0
 
 @dataclass(frozen=True)
 class Sample:
-    """One measurement. The baseline has a `round_trip_ms` of 0."""
+    """One measurement. The baseline has a `round_trip_ms` of 0, and no count of `Relay.round_trips`."""
 
     metric: str
     round_trip_ms: int
     seconds: float
+    round_trips: int | None = None
     core_ms: float = field(default_factory=core_ms)
 
 
-def measure_commands(round_trip_ms: int) -> Iterator[Sample]:
-    """Time the commands on a new instance. Raises RuntimeError if the switchover loses a write."""
+@dataclass(frozen=True)
+class Deployer:
+    """A stack with a `failover` instance, which reaches the API server through `relay`."""
 
-    def sample(metric: str, seconds: float) -> Sample:
-        return Sample(metric, round_trip_ms, round(seconds, 2))
+    sandbox: Sandbox
+    stack: Stack
+    relay: Relay
 
+    def measure(self, metric: str, round_trip_ms: int) -> Sample:
+        """Run and time the command of `metric`. Raises PulumiError if it fails."""
+        self.relay.round_trip_s = round_trip_ms / 1000
+        self.relay.round_trips = 0
+        started = time.monotonic()
+        if metric == STATUS:
+            self.stack.valkeyctl("status", "--namespace", self.stack.namespace)
+        elif metric == PREVIEW:
+            self.stack.run("preview", "--expect-no-changes", timeout_s=TIMEOUT_S)
+        elif metric == NO_CHANGES:
+            self.stack.up("--expect-no-changes", timeout_s=TIMEOUT_S)
+        else:
+            self.stack.up(timeout_s=TIMEOUT_S)
+        seconds = round(time.monotonic() - started, 2)
+        return Sample(metric, round_trip_ms, seconds, self.relay.round_trips if round_trip_ms else None)
+
+
+@contextmanager
+def new_deployer() -> Generator[Deployer]:
+    """Provide a stack that is not deployed yet, and delete its namespace afterward."""
     kube = Kube()
     with temporary_sandbox(kube, "latency") as sandbox:
         kubeconfig = sandbox.folder / "kubeconfig"
-        with distant_api_server(Path(kube.kubeconfig), kubeconfig, round_trip_ms / 1000):
-            stack = sandbox.stack(config=small(FAILOVER))
+        with distant_api_server(Path(kube.kubeconfig), kubeconfig, 0) as relay:
+            stack = sandbox.stack(config=small(FAILOVER, sentinel=sentinel_section(downAfterMilliseconds=5000)))
             stack.env["KUBECONFIG"] = str(kubeconfig)
-            yield sample(CREATE, stack.up(timeout_s=TIMEOUT_S).seconds)
-            yield sample(PREVIEW, stack.run("preview", "--expect-no-changes").seconds)
-            yield sample(NO_CHANGES, stack.up("--expect-no-changes").seconds)
-            started = time.monotonic()
-            stack.valkeyctl("status", "--namespace", stack.namespace)
-            yield sample(STATUS, time.monotonic() - started)
+            yield Deployer(sandbox, stack, relay)
 
-            group = wrap_deployed(sandbox, stack, FAILOVER, replicas=2)
-            with group.writing(every_ms=5) as records:
-                result = group.deploy(switchover={"to": "any", "token": "latency"}, timeout_s=TIMEOUT_S)
+
+def measure_commands(distant_ms: int) -> Iterator[Sample]:
+    """Time the creation of two instances, and the commands that change nothing on the second."""
+    with new_deployer() as deployer:
+        yield deployer.measure(CREATE, distant_ms)
+    with new_deployer() as deployer:
+        yield deployer.measure(CREATE, 0)
+        for metric, round_trip_ms in product((STATUS, PREVIEW, NO_CHANGES), (distant_ms, 0)):
+            yield deployer.measure(metric, round_trip_ms)
+
+
+def measure_switchovers(distant_ms: int) -> Iterator[Sample]:
+    """Time two switchovers under writes. Raises RuntimeError if one loses a write or leaves the primary in place."""
+    with new_deployer() as deployer:
+        deployer.stack.up(timeout_s=TIMEOUT_S)
+        group = wrap_deployed(deployer.sandbox, deployer.stack, FAILOVER, replicas=2)
+        for round_trip_ms in (distant_ms, 0):
+            previous = group.primary()
+            deployer.stack.merge(group.name, switchover={"to": "any", "token": f"at-{round_trip_ms}"})
+            with group.writing(every_ms=20) as records:
+                sample = deployer.measure(SWITCHOVER, round_trip_ms)
             if lost := group.missing(records):
                 raise RuntimeError(f"the switchover lost {len(lost)} writes")
-            yield sample(SWITCHOVER, result.seconds)
-            yield sample(WRITE_GAP, records[0].gap_ms / 1000)
+            if group.primary() == previous:
+                raise RuntimeError(f"{previous} is still the primary")
+            yield sample
+            yield Sample(WRITE_GAP, round_trip_ms, round(max(record.gap_ms for record in records) / 1000, 3))
 
 
-def measure_migration(round_trip_ms: int) -> Iterator[Sample]:
+def measure_migrations(distant_ms: int) -> Iterator[Sample]:
     """Time the reconcile that fills a fourth shard, which has already joined. Raises RuntimeError if a key is lost."""
+    return map(_measure_migration, (distant_ms, 0))
+
+
+def _measure_migration(round_trip_ms: int) -> Sample:
     three = servers.cluster_spec(3, 1, formed=False)
     four = servers.cluster_spec(4, 1, planned_layout(4, three.layout), formed=True)
     with servers.new_fleet(three, "8.1") as fleet:
@@ -105,10 +149,10 @@ def measure_migration(round_trip_ms: int) -> Iterator[Sample]:
         with servers.Probe(fleet) as probe:
             if (remaining := probe.count_keys()) != KEYS:
                 raise RuntimeError(f"the migration left {remaining} of {KEYS} keys")
-    yield Sample(MIGRATION, round_trip_ms, round(seconds, 2))
+    return Sample(MIGRATION, round_trip_ms, round(seconds, 2))
 
 
-SCENARIOS = {"commands": measure_commands, "migration": measure_migration}
+SCENARIOS = {"commands": measure_commands, "switchover": measure_switchovers, "migration": measure_migrations}
 
 
 def rows(samples: Sequence[Sample]) -> list[Row]:
@@ -132,8 +176,8 @@ def main() -> int:
         parser.error("--round-trip-ms must be positive")
     names = [arguments.only] if arguments.only else list(SCENARIOS)
     samples = list[Sample]()
-    for _, name, round_trip_ms in product(range(arguments.runs), names, (0, arguments.round_trip_ms)):
-        for sample in SCENARIOS[name](round_trip_ms):
+    for _, name in product(range(arguments.runs), names):
+        for sample in SCENARIOS[name](arguments.round_trip_ms):
             print_sample(sample)
             samples.append(sample)
     if arguments.keep:

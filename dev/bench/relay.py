@@ -34,6 +34,9 @@ class Relay(socketserver.ThreadingTCPServer):
 
     Attributes:
         round_trip_s: The seconds that the relay adds to each round trip. A change also applies to open connections.
+        round_trips: How often a client has sent something at least `round_trip_s` after the last time that counted.
+            Requests that are sent together count once. Background traffic counts too, so a command waits for at most
+            this many round trips.
     """
 
     daemon_threads = True
@@ -42,6 +45,9 @@ class Relay(socketserver.ThreadingTCPServer):
     def __init__(self, upstream: tuple[str, int], round_trip_s: float) -> None:
         super().__init__((LOOPBACK, 0), socketserver.BaseRequestHandler)
         self.round_trip_s = round_trip_s
+        self.round_trips = 0
+        self._counted_at = float("-inf")
+        self._lock = threading.Lock()
         self.port = self.server_address[1]
         self._upstream = upstream
         threading.Thread(target=self.serve_forever, args=(_SHUTDOWN_POLL_S,), daemon=True).start()
@@ -52,22 +58,32 @@ class Relay(socketserver.ThreadingTCPServer):
 
     def finish_request(self, request: Any, client_address: Any) -> None:  # noqa: ARG002 - the base class defines it
         """Relay one connection until both sides have closed it."""
+        self._count()
         time.sleep(self.round_trip_s)  # The kernel has completed the handshake without a delay.
         with suppress(OSError), open_tcp(*self._upstream, CONNECT_TIMEOUT_S) as upstream:
             upstream.settimeout(None)
             request.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             replies = threading.Thread(target=self._forward, args=(upstream, request), daemon=True)
             replies.start()
-            self._forward(request, upstream)
+            self._forward(request, upstream, is_from_client=True)
             replies.join()
 
-    def _forward(self, source: socket.socket, target: socket.socket) -> None:
+    def _count(self) -> None:
+        with self._lock:
+            now = time.monotonic()
+            if now - self._counted_at >= self.round_trip_s:
+                self._counted_at = now
+                self.round_trips += 1
+
+    def _forward(self, source: socket.socket, target: socket.socket, *, is_from_client: bool = False) -> None:
         """Copy one direction. Reading continues while earlier data is delayed, so the delays do not add up."""
         in_transit = SimpleQueue[tuple[float, bytes]]()
 
         def receive() -> None:
             with suppress(OSError):
                 while data := source.recv(1 << 16):
+                    if is_from_client:
+                        self._count()
                     in_transit.put((time.monotonic(), data))
             in_transit.put((time.monotonic(), b""))
 

@@ -1,16 +1,19 @@
 """Journey: a team deploys all three topologies with TLS from its own program, as its CI would.
 
 The program imports the installed package and brings its own Kubernetes provider. The deployer has only the Role from
-the documentation, and the policy pack checks every change with the staging profile.
+the documentation, and the policy pack checks every change with the staging profile. It reaches the API server
+through a relay that adds a round trip of 50 ms.
 """
 
 import json
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from dev.bench.relay import Relay, distant_api_server
 from tests.e2e.harness import dataset, replication, source
 from tests.e2e.harness.certificates import SECRET, TlsSecret, await_renewed, served_certificates
 from tests.e2e.harness.client import Client, service
@@ -47,6 +50,7 @@ for name, spec in config.require_object("instances").items():
     pulumi.export(name, component(name, args(namespace=target["namespace"], **spec), options).summary)
 '''
 POLICY_PACK = ("--policy-pack", "policies", "--policy-pack-config", "policies/profiles/staging.json")
+ROUND_TRIP_S = 0.05
 NOT_BLOCKED = {"key": "blocked", "operator": "DoesNotExist"}
 #: `agent: {}` selects the default agent image, which the other journeys replace with one that starts faster.
 COMMON: dict[str, Any] = {
@@ -73,13 +77,20 @@ def certificates(module_sandbox: Sandbox, kube: Kube) -> TlsSecret:
 
 
 @pytest.fixture(scope="module")
-def stack(module_sandbox: Sandbox, kube: Kube, installed: Path, certificates: TlsSecret) -> Stack:
+def relay(module_sandbox: Sandbox, kube: Kube, certificates: TlsSecret) -> Iterator[Relay]:
+    """The relay in the deployer's kubeconfig. `certificates` has created the namespace."""
+    kubeconfig = module_sandbox.folder / "kubeconfig"
+    write_deployer_kubeconfig(kube, module_sandbox.namespace, kubeconfig)
+    with distant_api_server(kubeconfig, kubeconfig, ROUND_TRIP_S) as relay:
+        yield relay
+
+
+@pytest.fixture(scope="module")
+def stack(module_sandbox: Sandbox, installed: Path, relay: Relay) -> Stack:
     """The team's stack before its first update, with a copy of the policy pack in the project."""
     stack = module_sandbox.stack(main=PROGRAM, site=installed)
     stack.configure(SPECS)
-    kubeconfig = module_sandbox.folder / "kubeconfig"
-    write_deployer_kubeconfig(kube, stack.namespace, kubeconfig)
-    stack.env["KUBECONFIG"] = str(kubeconfig)
+    stack.env["KUBECONFIG"] = str(module_sandbox.folder / "kubeconfig")
 
     shutil.copytree(CHECKOUT / "policies", stack.project / "policies")
     profile = stack.project / POLICY_PACK[-1]
@@ -158,8 +169,10 @@ def test_exporters_and_agents_serve_metrics(deployment: Deployment[Any]) -> None
     steps.scrape_metrics(deployment, tls=True)
 
 
-def test_second_up_changes_nothing(deployment: Deployment[Any]) -> None:
+def test_second_up_changes_nothing(deployment: Deployment[Any], relay: Relay) -> None:
+    before = relay.round_trips
     assert deployment.stack.up("--expect-no-changes").changes() == {}
+    assert relay.round_trips - before > 10, "the update bypassed the relay"
 
 
 def test_plaintext_connections_and_undeclared_clients_are_rejected(deployment: Deployment[Any], kube: Kube) -> None:

@@ -20,3 +20,4 @@ def test_relay_delays_the_handshake_and_both_directions_and_passes_on_the_end() 
             assert client.recv(4) == b"PING"
             assert time.monotonic() - started >= 2 * ROUND_TRIP_S
             assert client.recv(1) == b""
+        assert relay.round_trips == 2
