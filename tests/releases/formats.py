@@ -30,7 +30,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.leases import primary, reconcile
 from valkeyctl.kube.leases.holder import Holder
 from valkeyctl.kube.records import desired_state, status
-from valkeyctl.kube.records.delegation import PATH, Delegation, DelegationResult
+from valkeyctl.kube.records.delegation import Delegation, DelegationResult
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state, render_desired_state
 from valkeyctl.kube.records.serialization import decode, encode
 from valkeyctl.operations import teardown

@@ -5,15 +5,14 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 import valkey
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
-from valkeyctl.dataplane.connection.reuse import ReusingDialer
 from valkeyctl.dataplane.errors import AuthFailedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -165,10 +164,6 @@ class Session(Generic[SpecT]):
     def members(self) -> Sequence[Member]:
         """Return the desired members."""
         return self.spec.members
-
-    def reusing_connections(self, cleanup: ExitStack) -> Session[SpecT]:
-        """Return a session whose connections to the servers pass from one step to the next, until `cleanup` ends."""
-        return replace(self, dialer=cleanup.enter_context(closing(ReusingDialer(self.dialer))))
 
 
 ClusterSession = Session[Spec]

@@ -123,6 +123,8 @@ def _stage(topology: Topology, context: UpdateContext) -> Generator[AnyUpdater]:
         context.reporter.deadline.restart()
         context.previous = read_status(context.api, desired.namespace, desired.instance)
         raise
+    finally:
+        updater.connections.close()
     context.previous = read_status(context.api, desired.namespace, desired.instance)
 
 

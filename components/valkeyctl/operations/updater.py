@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass, field
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, field, replace
 from typing import Any, Generic
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.connection.reuse import ReusingDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.operation import Operation
@@ -196,18 +197,20 @@ class Updater(Operation, ABC, Generic[SpecT]):
     otherwise.
 
     Attributes:
+        connections: The dialer of `session`, which passes the connections to the servers from one step to the next.
         is_fenced: Whether the instance waits for the promotion of its standby, so that no Pod may become Ready.
     """
 
     is_fenced = False
 
     def __init__(self, session: Session[SpecT], context: UpdateContext) -> None:
-        self.session: Session[SpecT] = session
+        self.connections = context.cleanup.enter_context(closing(ReusingDialer(session.dialer)))
+        self.session: Session[SpecT] = replace(session, dialer=self.connections)
         self.watch = PodWatch(session.discovery, self)
         self._context = context
         self._reporter = context.reporter
         self._desired = session.desired
-        self._pods = PodReplacer(session, self, context.reporter, self.watch.start_deadline)
+        self._pods = PodReplacer(self.session, self, context.reporter, self.watch.start_deadline)
 
     def observe_pods(self) -> Sequence[PodState]:
         """Return the state of the members' Pods, once their controller has observed the latest templates."""

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import Any
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -154,6 +155,14 @@ def test_switchover_token_is_applied_once(env: GroupEnv, capsys: pytest.CaptureF
     del env.fake.objects[STATUS]["data"]["handedOver"]  # As any Pod of the instance can.
     assert env.update(switchover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
     assert env.update(switchover={"to": "2", "token": "tomorrow"})["primary"] == "sessions-s0-2"
+
+
+def test_steps_of_an_update_share_their_connections(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    env.create()
+    dial = create_autospec(DirectDialer.dial, side_effect=DirectDialer.dial)
+    monkeypatch.setattr(DirectDialer, "dial", dial)
+    env.update()
+    assert sorted(call.args[1].member for call in dial.call_args_list) == [FIRST, SECOND, THIRD]
 
 
 def test_overview_sends_no_request_twice(env: GroupEnv) -> None:

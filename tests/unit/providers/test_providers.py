@@ -513,6 +513,7 @@ def test_preflight_sends_its_reads_together_and_once(fake: FakeApi) -> None:
     news = cluster_inputs(fake, 3)
     with fake.requiring_together("/leases?", "/pods?", "-backup-status", "-declared"):
         assert PreflightProvider().check({}, news).failures == []
-    assert sorted(fake.seen) == sorted(set(fake.seen))
+    requests = [request for request in fake.seen if "claims" not in request[1]]  # Also listed as metadata only.
+    assert sorted(requests) == sorted(set(requests))
     with fake.requiring_together("/statefulsets?", "-backup-status", "-declared"):
         assert not PreflightProvider().diff("id", news, news).changes

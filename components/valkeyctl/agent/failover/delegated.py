@@ -33,7 +33,7 @@ _SOURCE = "switchover"
 
 
 class DelegatedSwitchover:
-    """The handler of a `Delegation`. It runs one switchover at a time, and finishes it even if the caller disconnects."""
+    """The handler of delegations. It runs one at a time, and finishes it even if the caller disconnects."""
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, routing: Routing) -> None:
         self._local = local

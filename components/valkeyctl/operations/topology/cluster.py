@@ -255,9 +255,8 @@ class ClusterUpdater(Updater[Spec]):
 
     def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:
         """Open a session. Raises SecretMissingError or another KubeError."""
-        session = topology.connect(context.api, formed=context.formed)
-        session = session.reusing_connections(context.cleanup)
-        super().__init__(session, context)
+        super().__init__(topology.connect(context.api, formed=context.formed), context)
+        session = self.session
         self._topology = topology
         self._rollout = ClusterRollout(session, topology.rollout_options, self._pods, self._run_loop)
         self._capacity = CapacityCheck(session.dialer, {}, context.engine)

@@ -361,9 +361,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
 
     def __init__(self, desired: AssignmentInputs, context: UpdateContext) -> None:
         """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
-        session = connect_group(desired, context.api, context.previous, formed=context.formed)
-        session = session.reusing_connections(context.cleanup)
-        super().__init__(session, context)
+        super().__init__(connect_group(desired, context.api, context.previous, formed=context.formed), context)
+        session = self.session
         self._ref = session.ref
         self._sentinels = connect_sentinels(session)
         self._mode = open_strategy(
