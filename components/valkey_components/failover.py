@@ -21,6 +21,7 @@ from valkeyctl.kube.labels import (
     system_credentials,
     system_secret_name,
 )
+from valkeyctl.kube.pods.selectors import Labels
 from valkeyctl.providers.assignment_args import PrimaryAssignmentArgs
 from valkeyctl.providers.preflight import PreflightArgs
 
@@ -33,7 +34,7 @@ from .config.versions import is_supported_release
 from .input_types import FailoverArgsDict
 from .inputs import Inputs
 from .manifests.network.tls import CertificateNames
-from .manifests.pod.scheduling import Labels, dry_run_placement
+from .manifests.pod.scheduling import dry_run_placement
 from .manifests.pod.template import ServerPod
 from .manifests.rbac import Rule, sentinel_rule
 from .manifests.sentinel import SECRETS_DIR, SentinelPods, pod_template, sentinel_id

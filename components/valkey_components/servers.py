@@ -24,6 +24,7 @@ from valkeyctl.kube.labels import (
     verify_name,
     workload_name,
 )
+from valkeyctl.kube.pods.selectors import Labels
 from valkeyctl.kube.pods.size import size_of, sized_revision, without_size
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL, ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
@@ -58,7 +59,7 @@ from .manifests.network import tls
 from .manifests.network.services import access_input
 from .manifests.pod.code import server_code
 from .manifests.pod.exporter import with_exporter
-from .manifests.pod.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
+from .manifests.pod.scheduling import colocation_warnings, dry_run_placement, selector_warnings
 from .manifests.pod.template import ServerPod, pod_template
 from .names import headless_name, instance_name_problem
 

@@ -426,8 +426,8 @@ def _matches_fields(item: Object, selector: str | None) -> bool:
     for term in (selector or "").split(","):
         path, has_value, value = term.partition("=")
         actual: Any = item
-        for part in path.split(".") if has_value else []:
+        for part in path.removesuffix("!").split(".") if has_value else []:
             actual = (actual or {}).get(part)
-        if has_value and actual != value:
+        if has_value and (actual == value) == path.endswith("!"):
             return False
     return True

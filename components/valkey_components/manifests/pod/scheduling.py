@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.kube.labels import CLUSTER, HOST_LABEL, ORDINAL_LABEL, ROLE_LABEL, TEMPORARY_LABEL, ZONE_LABEL
+from valkeyctl.kube.pods.selectors import Labels, selects
 
 from ...args.scheduling import TOPOLOGY_KEYS, WHEN_UNSATISFIABLE, Mode, Scheduling
 from ..metadata import Identity
@@ -17,7 +18,6 @@ from .customize import as_map
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import PodSpecArgsDict
 
-Labels = Mapping[str, str]
 Object = dict[str, Any]
 
 #: `maxSkew` of the default spread among Pods of the same ordinal. With 1, the scheduler scores the spread as high as
@@ -208,23 +208,11 @@ def _passed_through_terms(args: Scheduling) -> Iterator[tuple[str, Object]]:
 
 
 def _matches(selector: object, labels: Labels) -> bool:
-    """Return whether a Kubernetes label selector can match a Pod with these template labels. None matches nothing."""
+    """Return whether an unvalidated label selector can match a Pod with these template labels. None matches nothing."""
     fields = as_map(selector)
-    equalities = as_map(fields.get("matchLabels")).items()
-    expressions = [
-        *({"key": key, "operator": "In", "values": [value]} for key, value in equalities),
-        *map(as_map, _list(fields.get("matchExpressions"))),
-    ]
-    return selector is not None and all(_satisfies(expression, labels) for expression in expressions)
-
-
-def _satisfies(expression: Object, labels: Labels) -> bool:
-    key = str(expression.get("key"))
-    values = _list(expression.get("values"))
-    results = {
-        "In": labels.get(key) in values,
-        "NotIn": labels.get(key) not in values,
-        "Exists": key in labels,
-        "DoesNotExist": key not in labels,
+    expressions = map(as_map, _list(fields.get("matchExpressions")))
+    well_formed = {
+        "matchLabels": as_map(fields.get("matchLabels")),
+        "matchExpressions": [one | {"values": _list(one.get("values"))} for one in expressions],
     }
-    return key in _RUNTIME_LABELS or results.get(str(expression.get("operator")), True)
+    return selector is not None and selects(well_formed, labels, undecided=_RUNTIME_LABELS)

@@ -18,6 +18,7 @@ from valkeyctl.operations.preflight import (
     immutable,
     lost,
     memory,
+    neighbors,
     pod_templates,
     prefetch,
     quota,
@@ -64,6 +65,7 @@ CHAIN = (
     Check(prefetch.prefetch_for_checks, CHECK, needs_servers=True),
     Check(checks.refuse_foreign_objects, CHECK | CREATE | UPDATE),
     Check(immutable.refuse_kubernetes_cluster_change, CHECK),
+    Check(neighbors.check_selectors, CHECK),
     Check(tls.refuse_issuer_change, CHECK),
     Check(conflicts.plan_downtime, CHECK),  # Before the checks that `allowDataLoss` can override, and any `as_pause`.
     Check(immutable.refuse_topology_change, CHECK, needs_servers=True),  # Before the volumes, whose fix would not help.

@@ -13,13 +13,13 @@ from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import storage_inputs
 from tests.unit.providers.requests import first_request
-from valkeyctl.kube.labels import OWNER_ANNOTATION
+from valkeyctl.kube.labels import OWNER_ANNOTATION, instance_labels
 from valkeyctl.operations.preflight.pod_templates import PodRejectedError
 from valkeyctl.operations.preparation.objects import delete_replaced_budgets
 from valkeyctl.providers.preflight import PreflightProvider
 
 TEMPLATE: Object = {
-    "metadata": {"labels": {}},
+    "metadata": {"labels": instance_labels("sessions")},
     "spec": {
         "serviceAccountName": "sessions-agent",
         "priorityClassName": "databases",

@@ -12,6 +12,7 @@ from tests.unit.kube.ownership import owned
 from tests.unit.operations.changes import change
 from tests.unit.providers.instance import NAMESPACE, OWNER, STATUS, props
 from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.kube.labels import instance_labels
 from valkeyctl.operations.preflight import chain
 
 
@@ -42,7 +43,8 @@ def test_rollout_needs_room_for_its_last_pod(
     status = {"hard": {"memory": f"{hard}Mi", "pods": "1"}, "used": {"memory": "150Mi", "pods": "1"}}
     fake.put(f"{NAMESPACE}/resourcequotas/team", {"spec": {}, "status": status})
     fake.fault = lambda method, _: 503 if method == "POST" else None  # The dry run of the Pod is skipped.
-    old, new = (json.dumps([["sessions-s0", "", {"metadata": {}, "spec": containers(size)}]]) for size in sizes)
+    metadata = {"labels": instance_labels("sessions")}
+    old, new = (json.dumps([["sessions-s0", "", {"metadata": metadata, "spec": containers(size)}]]) for size in sizes)
     news = props(fake, objects=[], workload_revision="r2", pod_templates=new, **more)
     with pytest.raises(ChangeRefusedError, match=refusal) if refusal else nullcontext():
         chain.run(chain.CHECK, change({**news, "workload_revision": "r1", "pod_templates": old}, news))
