@@ -7,7 +7,6 @@ depends on another argument through `Inputs.derive`. See ADR 28.
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache
@@ -31,8 +30,12 @@ T = TypeVar("T")
 ModelT = TypeVar("ModelT", bound=BaseModel)
 ArgsT_co = TypeVar("ArgsT_co", bound=Location, covariant=True)
 
-#: Pulumi masks secrets in its own logs from the same length.
-_MIN_MASKED_LENGTH = 3
+#: Why a spec has no secret values, and what to do instead (ADR 28).
+SECRET_ADVICE = (
+    "the spec is written in plain text to Kubernetes objects, outputs and messages. "  # noqa: S105 - a message
+    "Put the value into a Kubernetes Secret, and reference that with `valueFrom.secretKeyRef`, a volume or a key such "
+    "as `auth.passwordSecret`"
+)
 
 
 @dataclass
@@ -41,22 +44,11 @@ class _Resolution:
 
     Attributes:
         values: The validated value of each deferred field. An unknown one has no entry.
-        secret: The fields that contain a secret Output.
-        secret_texts: The strings in those Outputs, which messages must not show.
         resources: The resources that the Outputs depend on.
     """
 
     values: dict[Deferred, Any] = field(default_factory=dict[Deferred, Any])
-    secret: set[Deferred] = field(default_factory=set[Deferred])
-    secret_texts: set[str] = field(default_factory=set[str])
     resources: set[pulumi.Resource] = field(default_factory=set[pulumi.Resource])
-
-    def masked(self, message: str) -> str:
-        """Return the message with each secret string replaced."""
-        texts = sorted((text for text in self.secret_texts if len(text) >= _MIN_MASKED_LENGTH), key=len, reverse=True)
-        for text in texts:
-            message = message.replace(text, "[secret]")
-        return message
 
 
 class Inputs(Generic[ArgsT_co]):
@@ -83,7 +75,7 @@ class Inputs(Generic[ArgsT_co]):
             raise pulumi.RunError(f"{subject}: the arguments must not be one Output; pass Outputs for their values")
         if args is None:
             args = {}
-        spec = args if isinstance(args, model) else self._validate(model, args, _Resolution())
+        spec = args if isinstance(args, model) else self._validate(model, args)
         self._deferred = dict(_deferred_fields(spec))
         self._refuse_structural_outputs(spec)
         self._resolution = asyncio.ensure_future(self._resolve(spec)) if self._deferred else None
@@ -95,8 +87,8 @@ class Inputs(Generic[ArgsT_co]):
     def derive(self, function: Callable[[], T]) -> pulumi.Input[T]:
         """Return the result of `function`, which may read any argument, as the input of a child resource.
 
-        The result is unknown if the function reads an unknown argument, and secret if it reads a secret one. Keep
-        object names and immutable fields out of it, because Pulumi plans a replacement if they are unknown.
+        The result is unknown if the function reads an unknown argument. Keep object names and immutable fields out of
+        it, because Pulumi plans a replacement if they are unknown.
 
         The result has no dependencies; `preflight_options` carries them. Before Pulumi deletes a resource to replace
         it, it also deletes each resource that would be replaced if the properties with that dependency were unknown.
@@ -147,9 +139,8 @@ class Inputs(Generic[ArgsT_co]):
         """Log each non-empty message from `function` as a warning, once the arguments that it reads are known."""
 
         def log() -> None:
-            resolution = self._resolution.result() if self._resolution else _Resolution()
             for message in filter(None, function()):
-                pulumi.log.warn(resolution.masked(message), component)
+                pulumi.log.warn(message, component)
 
         self._check(log)
 
@@ -190,10 +181,16 @@ class Inputs(Generic[ArgsT_co]):
             remedy = "Pass a plain value. A map may contain Outputs for those of its keys that accept them."
             raise self._invalid([*lines, remedy])
 
+    def _refuse_secret_outputs(self, spec: BaseModel, secret: set[Deferred]) -> None:
+        if keys := [_key(spec, path) for path, deferred in self._deferred.items() if deferred in secret]:
+            problem = f"{', '.join(keys)}: must not contain a secret Output, because {SECRET_ADVICE}."
+            raise self._invalid([problem, "If the value is not confidential, wrap it in `pulumi.Output.unsecret`."])
+
     async def _resolve(self, spec: BaseModel) -> _Resolution:
         """Wait for all Outputs, and validate the arguments with the known ones. Raises pulumi.RunError."""
         resolution = _Resolution()
         known: dict[Deferred, Any] = {}
+        secret: set[Deferred] = set()
         for deferred in dict.fromkeys(self._deferred.values()):
             states: list[OutputState] = []
             value = await _unwrap(deferred.raw, states)
@@ -201,29 +198,26 @@ class Inputs(Generic[ArgsT_co]):
                 known[deferred] = value
             for state in states:
                 resolution.resources |= state.resources
-                if state.secret:
-                    resolution.secret.add(deferred)
-                    resolution.secret_texts.update(_texts(state.value))
-        hide = {_key(spec, path[:1]) for path, deferred in self._deferred.items() if deferred in resolution.secret}
-        validated = self._validate(type(spec), _substitute(spec, known), resolution, hide)
+            if any(state.secret for state in states):
+                secret.add(deferred)
+        self._refuse_secret_outputs(spec, secret)
+        validated = self._validate(type(spec), _substitute(spec, known))
         resolution.values = {value: _at(validated, path) for path, value in self._deferred.items() if value in known}
         return resolution
 
-    def _validate(self, model: type[ModelT], raw: object, known: _Resolution, hide: Iterable[str] = ()) -> ModelT:
+    def _validate(self, model: type[ModelT], raw: object) -> ModelT:
         try:
             return model.model_validate(raw)
         except ValidationError as error:
-            raise self._invalid(map(known.masked, format_errors(error, model, "", hide=set(hide)))) from None
+            raise self._invalid(format_errors(error, model, "")) from None
 
     def _invalid(self, lines: Iterable[str]) -> pulumi.RunError:
         return pulumi.RunError("\n  ".join((f"{self._subject}: invalid arguments:", *lines)))
 
     async def _evaluate(self, function: Callable[[], object]) -> OutputState:
         resolution = await cast("asyncio.Future[_Resolution]", self._resolution)
-        read: set[Deferred] = set()
 
         def resolve(deferred: Deferred) -> Any:
-            read.add(deferred)
             if deferred not in resolution.values:
                 raise UnresolvedError(deferred.key)
             return resolution.values[deferred]
@@ -235,11 +229,9 @@ class Inputs(Generic[ArgsT_co]):
         except UnresolvedError:
             value = None
             known = False
-        except pulumi.RunError as error:
-            raise pulumi.RunError(resolution.masked(str(error))) from None
         finally:
             resolver.reset(token)
-        return OutputState(value, known=known, secret=not read.isdisjoint(resolution.secret))
+        return OutputState(value, known=known)
 
 
 def _keep_namespace(args: ResourceTransformationArgs) -> ResourceTransformationResult | None:
@@ -300,12 +292,3 @@ async def _unwrap(value: Any, states: list[OutputState], *, from_output: bool = 
         return tuple(items) if isinstance(value, tuple) else items
     # Pulumi's protocol has no integers.
     return int(value) if from_output and isinstance(value, float) and value.is_integer() else value
-
-
-def _texts(value: Any) -> Iterator[str]:
-    """Yield each string in a value, and its JSON spelling, which errors use."""
-    if isinstance(value, str):
-        yield from (value, json.dumps(value, ensure_ascii=False)[1:-1])
-    elif isinstance(value, Mapping | list | tuple):
-        for item in value.values() if isinstance(value, Mapping) else value:
-            yield from _texts(item)

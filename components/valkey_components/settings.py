@@ -44,6 +44,7 @@ from .args.validation import (
 )
 from .args.validation import Path as KeyPath
 from .config.versions import DEFAULT_VERSION
+from .inputs import SECRET_ADVICE
 from .names import collisions, instance_name_problem, namespace_problem
 
 PROJECT = "valkey"
@@ -183,7 +184,7 @@ def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tu
 
     Args:
         values: Map from `namespace:key` to its JSON text, as Pulumi provides it.
-        secret: The keys that contain secrets. Their values never appear in an error.
+        secret: The keys that contain secrets. Only a kubeconfig may be secret, and it never appears in an error.
     """
     raw: dict[str, Any] = {}
     problems = [line for key in sorted(values) if (line := _key_problem(key))]
@@ -196,6 +197,8 @@ def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tu
     if not raw.get("instances", True):
         del raw["instances"]
     hidden = {field for field in raw if f"{PROJECT}:{field}" in secret}
+    if refused := [_secret_problem(field) for field in hidden if not _has_kubeconfig(field, raw[field])]:
+        return natural_sort(problems + refused), None
     try:
         config = StackConfig.model_validate(_apply_defaults(raw), by_alias=True, by_name=False)
     except ValidationError as error:
@@ -203,6 +206,18 @@ def parse(values: Mapping[str, str], secret: frozenset[str] = frozenset()) -> tu
     if problems:
         return problems, None
     return [], _settings(config)
+
+
+def _has_kubeconfig(field: str, value: object) -> bool:
+    return field == "kubernetes" and isinstance(value, dict) and "kubeconfig" in value
+
+
+def _secret_problem(field: str) -> str:
+    """Return the error line for a secret in a top-level key. Pulumi does not report which of its values that is."""
+    return (
+        f"{PROJECT}:{field}: must not contain a secret (`secure:` in the stack file), because {SECRET_ADVICE}. "
+        "If the value is not confidential, set it again with `pulumi config set --plaintext --path`"
+    )
 
 
 def _apply_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
@@ -237,7 +252,7 @@ def _default_metadata(config: StackConfig) -> AddedMetadata:
     """Return the default labels and annotations that some instance uses. The others have not been validated."""
     used: dict[str, dict[str, str]] = {}
     for instance in config.instances.values():
-        for key, entries in (instance.added_metadata or {}).items():
+        for key, entries in instance.added_metadata.items():
             defaults = config.defaults.get(key) or {}
             if shared := {name: value for name, value in entries.items() if defaults.get(name) == value}:
                 used.setdefault(key, {}).update(shared)
@@ -253,12 +268,10 @@ def _format_errors(error: ValidationError, hidden: set[str], raw: Mapping[str, A
         own = (raw.get("instances") or {}).get(path[1])
         return ("defaults", *rest) if is_default(rest, raw.get("defaults"), own) else path
 
-    # Secret defaults are merged into the instances, so the instances' values must be hidden too.
-    hide = hidden | {"instances"} if "defaults" in hidden else hidden
     example = f"pulumi config set --path {PROJECT}:instances.sessions.shards 3"
     no_instances = f"no instance is declared; try `{example}`, or `pulumi destroy` to delete all instances"
     lines = format_errors(
-        error, StackConfig, "", hide=hide, source_path=source_path, if_missing={("instances",): no_instances}
+        error, StackConfig, "", hide=hidden, source_path=source_path, if_missing={("instances",): no_instances}
     )
     return [f"{PROJECT}:{line}" for line in lines]
 

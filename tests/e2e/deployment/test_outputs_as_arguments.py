@@ -40,7 +40,7 @@ ValkeyFailover(
         "persistence": {"size": later["size"], "storage_class_name": later["class"], "reclaim_policy": "Delete"},
         "config": {"maxmemory-policy": later["policy"]},
         "auth": {"rotate": later["token"]},
-        "restart": pulumi.Output.secret(later["hidden"]),
+        "restart": later["restart"],
         "networking": {"access": {"type": "NodePort", "ip_families": later["families"], "annotations": later["notes"]}},
         "resources": light,
         "agent": {"image": values["agent"]},
@@ -55,7 +55,7 @@ VALUES: dict[str, Any] = {
     "class": STORAGE_CLASS,
     "policy": "noeviction",
     "token": "first",
-    "hidden": "a-secret-output",
+    "restart": "first",
     "families": ["IPv4"],
     "notes": {"example.com/team": "shop"},
 }
@@ -84,7 +84,6 @@ def test_unknown_values_replace_nothing_and_are_checked_by_up(sandbox: Sandbox, 
     use("first")
     stack.up()
     replication_probe.assert_ready(kube, namespace, "cache", replicas=1, sentinels=3)
-    assert VALUES["hidden"] not in json.dumps(stack.export())
     before = objects()
 
     use("same values")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, ClassVar
@@ -41,8 +40,6 @@ class Registered:
     also_of_type: tuple[str, ...] = ()
     #: The resources on which individual inputs depend.
     property_dependencies: frozenset[str] = frozenset()
-    #: The inputs as JSON, without the values of secrets.
-    plaintext: str = ""
     #: The size of the registration, which includes the inputs and the URNs of all dependencies.
     size_bytes: int = 0
 
@@ -188,7 +185,6 @@ def _registered(request: Any) -> Registered:
         ignore_changes=tuple(request.ignoreChanges),
         retain_on_delete=request.retainOnDelete if request.HasField("retainOnDelete") else None,
         also_of_type=tuple(alias.spec.type for alias in request.aliases),
-        plaintext=json.dumps(json.loads(json.dumps(raw), object_hook=lambda one: None if SECRET in one else one)),
         size_bytes=_size_bytes(request),
         property_dependencies=frozenset(
             _label(urn) for one in request.propertyDependencies.values() for urn in one.urns

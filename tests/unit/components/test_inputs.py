@@ -219,11 +219,20 @@ def test_children_depend_on_the_resource_behind_an_output_but_no_property_does()
         assert "Secret mine" not in child.property_dependencies, child.label
 
 
-def test_secret_marks_exactly_the_inputs_that_contain_it() -> None:
-    program = replica(lambda: {"restart": pulumi.Output.secret("hush-hush"), "timeout_s": known(60)})
-    assert program["Preflight cache"].secret - {"kubeconfig"} == {"pod_templates", "workload_revision"}
-    assert "hush-hush" in json.dumps(program["StatefulSet cache-s0"].inputs)
-    assert [resource.label for resource in program if "hush-hush" in resource.plaintext] == []
+@pytest.mark.parametrize("component", [ValkeyCluster, ValkeyFailover, ValkeyReplica, ValkeySentinel])
+def test_secret_output_is_refused_before_any_child_exists(component: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def args() -> dict[str, Any]:
+        variable = {"name": "LICENSE", "value": pulumi.Output.secret("hush-hush")}
+        return {"containers": [{"name": "mine", "image": known("mine:1"), "env": [variable]}]}
+
+    created: list[str] = []
+    monkeypatch.setattr(
+        "tests.unit.components.recording.Engine.new_resource", lambda _, args: (created.append(args.typ), {})
+    )
+    message = error_of(component, args)
+    assert "containers: must not contain a secret Output" in message
+    assert "hush-hush" not in message
+    assert [kind for kind in created if not kind.startswith(("valkey:index:", "pulumi:"))] == []
 
 
 def test_unknown_value_affects_only_the_inputs_that_use_it(messages: list[str]) -> None:
@@ -235,9 +244,9 @@ def test_unknown_value_affects_only_the_inputs_that_use_it(messages: list[str]) 
 
 
 def test_warnings_are_logged_once_the_value_is_known(messages: list[str]) -> None:
-    replica(lambda: {"image": pulumi.Output.secret("valkey/valkey-bundle:9.1.2")})
+    replica(lambda: {"image": pulumi.Output.unsecret(pulumi.Output.secret("valkey/valkey-bundle:9.1.2"))})
     (message,) = messages
-    assert "the modules of [secret] are not loaded" in message
+    assert "the modules of valkey/valkey-bundle:9.1.2 are not loaded" in message
 
 
 @pytest.mark.parametrize(
@@ -299,7 +308,7 @@ def test_bug_in_a_manifest_is_not_taken_for_an_unknown_value(error: type[Excepti
 
 def test_error_does_not_show_a_secret() -> None:
     message = error_of(ValkeyReplica, lambda: {"persistence": {"size": pulumi.Output.secret("1234")}})
-    assert "persistence.size = (hidden)" in message
+    assert "persistence.size: must not contain a secret" in message
     assert "1234" not in message
 
 

@@ -147,12 +147,20 @@ def test_unknown_and_ignored_top_level_keys_are_rejected() -> None:
     ]
 
 
-def test_values_of_secret_config_are_hidden() -> None:
-    lines = errors_of({"a": {"shards": 0, "image": "s3cret image"}}, secret=frozenset({"valkey:instances"}))
-    assert lines == [
-        "valkey:instances.a.image = (hidden): must be an image reference, such as valkey/valkey:9.1.5",
-        "valkey:instances.a.shards = (hidden): a cluster has 3 to 128 shards",
-    ]
+@pytest.mark.parametrize("key", ["valkey:instances", "valkey:kubernetes"])
+def test_secret_config_is_refused(key: str) -> None:
+    instance = {"containers": [{"name": "server", "env": [{"name": "LICENSE", "value": "s3cret"}]}]}
+    (line,) = errors_of({"a": instance}, {"namespace": "s3cret"}, secret=frozenset({key}))
+    assert line.startswith(f"{key}: must not contain a secret")
+    assert "secretKeyRef" in line
+    assert "s3cret" not in line
+
+
+def test_kubeconfig_and_keys_of_other_programs_may_be_secret() -> None:
+    secret = frozenset({"valkey:kubernetes", "app:password"})
+    assert errors_of({"a": {}}, {"kubeconfig": "s3cret"}, secret=secret) == []
+    (line,) = errors_of({"a": {}}, {"kubeconfig": ["s3cret"]}, secret=secret)
+    assert "s3cret" not in line
 
 
 def test_invalid_config_exits_without_traceback(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -111,9 +111,10 @@ def test_invalid_defaults_are_rejected(defaults: Any, line: str) -> None:
     assert line in parsed(defaults, {"a": {}})[0]
 
 
-def test_values_of_secret_defaults_are_hidden() -> None:
-    problems, _ = parsed({"image": "s3cret image"}, {"a": {}}, frozenset({"valkey:defaults"}))
-    assert problems == ["valkey:defaults.image = (hidden): must be an image reference, such as valkey/valkey:9.1.5"]
+def test_secret_defaults_are_refused() -> None:
+    (line,), _ = parsed({"image": "s3cret image"}, {"a": {}}, frozenset({"valkey:defaults"}))
+    assert line.startswith("valkey:defaults: must not contain a secret")
+    assert "s3cret" not in line
 
 
 def test_protect_default_can_be_overridden() -> None:
