@@ -21,6 +21,7 @@ from valkeyctl.kube.labels import (
     MANAGED_LABEL,
     MANAGER,
     NAME_LABEL,
+    NO_PRUNE_ANNOTATIONS,
     PART_OF_LABEL,
     SERVER_CONTAINER,
     SERVICE_LABEL,
@@ -88,10 +89,10 @@ class ObjectMetadata(Model):
     )
 
     @property
-    def added_metadata(self) -> AddedMetadata | None:
-        """Both keys, or None if they are empty."""
-        both = {"labels": self.labels, "annotations": self.annotations}
-        return {key: entries for key, entries in both.items() if entries} or None
+    def added_metadata(self) -> AddedMetadata:
+        """Both keys, with the annotations for Argo CD unless `annotations` overrides them."""
+        both = {"labels": self.labels, "annotations": {**NO_PRUNE_ANNOTATIONS, **self.annotations}}
+        return {key: entries for key, entries in both.items() if entries}
 
 
 def root_problems(context: Mapping[str, Any]) -> Iterator[Problem]:

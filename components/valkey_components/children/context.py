@@ -19,6 +19,7 @@ from valkeyctl.providers.code import PodCodeArgs
 from valkeyctl.providers.password import SecretLocation
 
 from ..args.access import Access
+from ..args.deferred import is_output
 from ..args.instance import Location, Persistence
 from ..inputs import Inputs
 from ..manifests import workloads
@@ -44,10 +45,8 @@ class _LabelingConnection(Connection):
         return {**super().props(), "added_metadata": self.added}
 
 
-def labeling(access: KubernetesAccess, added: pulumi.Input[AddedMetadata | None]) -> KubernetesAccess:
+def labeling(access: KubernetesAccess, added: pulumi.Input[AddedMetadata]) -> KubernetesAccess:
     """Return the access of a component whose objects get the `added` metadata."""
-    if added is None:
-        return access
     own = access.connection
     return replace(access, connection=_LabelingConnection(own.context, own.kubeconfig, own.transport, added))
 
@@ -64,7 +63,7 @@ class Children:
     access: KubernetesAccess
     identity: Identity
     preflight: Preflight
-    added: pulumi.Input[AddedMetadata | None]
+    added: pulumi.Input[AddedMetadata]
 
     def options(self, *after: pulumi.Resource) -> ResourceOptions:
         """Return the options of a dynamic resource that depends on `after`, by default on `Preflight`."""
@@ -87,12 +86,12 @@ class Children:
         metadata = cast("Mapping[str, Any]", args.props["metadata"])
         self.preflight.add_object(api_version.removeprefix("core/"), kind, metadata["name"])
 
-    def _add_metadata(self, args: pulumi.ResourceTransformationArgs) -> pulumi.ResourceTransformationResult | None:
-        if self.added is None:
-            return None
+    def _add_metadata(self, args: pulumi.ResourceTransformationArgs) -> pulumi.ResourceTransformationResult:
         metadata = cast("Mapping[str, Any]", args.props["metadata"])
 
-        def merged(key: str) -> pulumi.Output[Any]:
+        def merged(key: str) -> pulumi.Input[Any]:
+            if not is_output(metadata[key]) and not is_output(self.added):
+                return with_added({key: metadata[key]}, cast("AddedMetadata", self.added))[key]
             both = pulumi.Output.all(metadata[key], self.added)
             return both.apply(lambda known: with_added({key: known[0]}, known[1])[key])
 

@@ -13,6 +13,7 @@ from valkeyctl.kube.labels import (
     DATA_VOLUME,
     NAMES_CONTAINER,
     NO_MESH_ANNOTATIONS,
+    NO_PRUNE_ANNOTATIONS,
     ORDINAL_LABEL,
     PASSWORD_KEY,
     REVISION_ANNOTATION,
@@ -175,6 +176,7 @@ def pod_template(pods: SentinelPods, revision: str = "") -> PodTemplateSpecArgsD
             "labels": identity.pod_labels(args.server_image),
             "annotations": {
                 **NO_MESH_ANNOTATIONS,
+                **NO_PRUNE_ANNOTATIONS,
                 CODE_ANNOTATION: pods.code.version,
                 **({REVISION_ANNOTATION: revision} if revision else {}),
             },

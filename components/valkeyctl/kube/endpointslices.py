@@ -6,7 +6,7 @@ must observe again. The observation behind a write must be newer than the read o
 
 Each address has its own slice, which its Pod owns, so that Kubernetes deletes it with the Pod. The base slice
 `<instance>-ro` has no owner and no address. It holds what must outlive the Pods: the metadata for new slices, the
-switch for zone hints, and the last primary.
+switch for zone hints, and the last primary. It is the only one that Velero backs up.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from valkeyctl.kube.labels import (
     LAST_PRIMARY_ANNOTATION,
     MANAGED_LABEL,
     MANAGER,
+    NO_BACKUP_LABELS,
     OWNER_ANNOTATION,
     SERVICE_LABEL,
     ZONE_HINTS_ANNOTATION,
@@ -233,12 +234,17 @@ def dry_run_write(api: Api, namespace: str, instance: str) -> None:
             return
 
 
-def enable_owners(api: Api, namespace: str, instance: str) -> bool:
-    """Make the next write convert the slices of release 0.2, and return whether there were any. Raises KubeError.
+def upgrade_slices(api: Api, namespace: str, instance: str) -> bool:
+    """Adapt the slices of earlier releases, and return whether the next write converts some of 0.2. Raises KubeError.
 
-    Idempotent. No agent of 0.2 may remain: it would replace the address in a slice, but keep the owner.
+    Idempotent. No earlier agent may remain. One of 0.2 would replace the address in a slice, but keep the owner. One
+    of 0.3 would create slices without `NO_BACKUP_LABELS`, and the admission policy lets no agent add a label later.
     """
     current = read_endpoints(api, namespace, instance)
+    for name, one in current.others.items():
+        if not NO_BACKUP_LABELS.items() <= one["metadata"]["labels"].items():
+            with suppress(ApiNotFoundError):
+                api.merge(slice_path(namespace, name), {"metadata": {"labels": NO_BACKUP_LABELS}})
     if not current.uses_owners:
         _record_primary(api, current, current.last_primary)
     return not current.uses_owners
@@ -301,7 +307,7 @@ def _new_slice(base: Object, name: str, service: str) -> Object:
     metadata = {
         "name": name,
         "namespace": base["metadata"]["namespace"],
-        "labels": {**base["metadata"]["labels"], SERVICE_LABEL: service},
+        "labels": {**base["metadata"]["labels"], **NO_BACKUP_LABELS, SERVICE_LABEL: service},
         "annotations": {key: value for key, value in _annotations(base).items() if key not in omitted},
     }
     return _empty_slice(metadata, base["addressType"])

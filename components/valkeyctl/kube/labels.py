@@ -46,6 +46,14 @@ STORAGE_ANNOTATION = "valkeyctl/storage"
 #: NetworkPolicies block.
 NO_MESH_LABELS = {"sidecar.istio.io/inject": "false", "istio.io/dataplane-mode": "none"}
 NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
+#: On every object. An Argo CD application that tracks by label claims each object without an owner reference whose
+#: `INSTANCE_LABEL` is the application's name. That includes Pods while their StatefulSet is recreated (ADR 6).
+NO_PRUNE_ANNOTATIONS = {
+    "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+    "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
+}
+#: On an object with a Pod's address. After a restore by Velero, the address would lead to the original or to any Pod.
+NO_BACKUP_LABELS = {"velero.io/exclude-from-backup": "true"}
 
 #: On a Pod and its workload's template: the revision of the desired template. Unlike `controller-revision-hash`, it
 #: is known before the template is applied.

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, OwnershipError
+from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.api.objects import AddedMetadata, Object, annotation_of, owner_of, path_of, terminating
 from valkeyctl.kube.labels import FORCE_ANNOTATION, OWNER_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
@@ -125,7 +125,11 @@ def replace_added_metadata(
     patch = metadata_patch(old, api.added_metadata)
     for kind in sorted({("v1", "PersistentVolumeClaim"), *((ref.api_version, ref.kind) for ref in found)}):
         collection = kind_path(*kind, namespace)
-        for item in api.items(collection, metadata_only=True):
+        try:
+            items = api.items(collection, metadata_only=True)
+        except ApiForbiddenError:  # The deployer of an instance without volumes needs no access to PVCs.
+            continue
+        for item in items:
             if owner_of(item) in owners:
                 own = _without_overridden(patch, item, old or {}) if annotation_of(item, FORCE_ANNOTATION) else patch
                 with suppress(ApiNotFoundError):

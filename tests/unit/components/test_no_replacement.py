@@ -162,7 +162,17 @@ def test_labels_and_annotations_reach_every_object_but_no_pod() -> None:
             assert all(added[key].items() <= resource.inputs["metadata"][key].items() for key in added)
             assert resource.inputs.get("spec") == before[resource.label].inputs.get("spec")
         elif "dynamic" in resource.type:
-            assert resource.inputs["added_metadata"] == added
+            assert all(added[key].items() <= resource.inputs["added_metadata"][key].items() for key in added)
+
+
+def test_every_object_and_pod_opts_out_of_pruning_by_argo_cd() -> None:
+    declared = base("failover")
+    for metadata in (
+        *(one.inputs["metadata"] for one in declared if one.type.startswith("kubernetes:")),
+        *(one.inputs["added_metadata"] for one in declared if "dynamic" in one.type),
+        *(declared.template(name)["metadata"] for name in ("sessions-s0", "sessions-sentinel")),
+    ):
+        assert metadata["annotations"]["argocd.argoproj.io/sync-options"] == "Prune=false,Delete=false"
 
 
 @pytest.mark.parametrize(("former", "latter"), [("replica", "failover"), ("failover", "replica")])

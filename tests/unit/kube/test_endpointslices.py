@@ -13,11 +13,11 @@ from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError
 from valkeyctl.kube.endpointslices import (
     DesiredEndpoints,
     desired_endpoints,
-    enable_owners,
     ensure_endpoints,
     read_endpoints,
     slice_path,
     update_slices,
+    upgrade_slices,
     withdraw_former_address,
     write_endpoints,
 )
@@ -97,7 +97,7 @@ def test_slices_keep_the_previous_layout_until_owners_are_enabled(fake: FakeApi,
     assert not fake.objects[RW]["metadata"]["ownerReferences"]
     served = set[tuple[tuple[str, ...], frozenset[str]]]()
     fake.fault = lambda _method, _path: served.add((services(fake)[0], frozenset(services(fake)[1])))
-    assert [enable_owners(api, *GROUP) for _ in range(2)] == [True, False]
+    assert [upgrade_slices(api, *GROUP) for _ in range(2)] == [True, False]
     route(api, B, A, C)
     assert read_endpoints(api, *GROUP).base["endpoints"] == []
     assert served == {((B.pod,), frozenset({A.pod, C.pod}))}, "the conversion changes no Service"
@@ -133,6 +133,23 @@ def test_writer_without_zones_keeps_a_hint_through_an_upgrade_until_the_pod_move
     replica = replace(B, node_name="node1")
     api.merge(RO, {"metadata": {"annotations": {LAST_PRIMARY_ANNOTATION: None}}})
     assert write(replace(replica, zone="north")) == ["north"]
-    enable_owners(api, *GROUP)
+    upgrade_slices(api, *GROUP)
     assert write(replica, C) == ["north", None]
     assert write(replace(replica, node_name="node2"), C) == [None, None]
+
+
+@pytest.mark.usefixtures("routed")
+def test_slices_with_addresses_are_excluded_from_backups_also_after_an_upgrade(fake: FakeApi, api: Api) -> None:
+    label = "velero.io/exclude-from-backup"
+
+    def backed_up() -> list[str]:
+        slices = api.items(slice_path("valkey"))
+        return [one["metadata"]["name"] for one in slices if one["metadata"]["labels"].get(label) != "true"]
+
+    assert backed_up() == ["t-ro"]
+    assert not fake.objects[RO]["endpoints"]
+    del fake.objects[RW]["metadata"]["labels"][label]
+    version = fake.now
+    upgrade_slices(api, *GROUP)
+    assert backed_up() == ["t-ro"]
+    assert fake.now == version + 1

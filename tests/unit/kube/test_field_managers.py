@@ -52,3 +52,11 @@ def test_added_labels_are_replaced(
     found, old = [ObjectRef("apps/v1", "StatefulSet", "sessions-s0")], {"labels": {"team": "a", "gone": "a"}}
     replace_added_metadata(api.with_metadata({"labels": {"team": "b", "new": "b"}}), "valkey", found, ["me"], old)
     assert api.get(SET)["metadata"]["labels"] == after
+
+
+def test_added_metadata_needs_no_access_to_pvcs(api: Api, fake: FakeApi) -> None:
+    fake.put(SET, {"metadata": {"annotations": {"valkeyctl/owner": "me"}}})
+    fake.fault = lambda _, path: 403 if "/persistentvolumeclaims" in path else None
+    found = [ObjectRef("apps/v1", "StatefulSet", "sessions-s0")]
+    replace_added_metadata(api.with_metadata({"labels": {"team": "a"}}), "valkey", found, ["me"], None)
+    assert api.get(SET)["metadata"]["labels"] == {"team": "a"}

@@ -19,6 +19,7 @@ from valkeyctl.kube.labels import (
     MEMORY_LIMIT_VARIABLE,
     NO_DISRUPTION_ANNOTATION,
     NO_MESH_ANNOTATIONS,
+    NO_PRUNE_ANNOTATIONS,
     ONLY_COPY_ANNOTATION,
     PASSWORD_VOLUME,
     REPLICA,
@@ -262,6 +263,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
             "labels": pod.identity.pod_labels(args.server_image, pod.shard),
             "annotations": {
                 **NO_MESH_ANNOTATIONS,
+                **NO_PRUNE_ANNOTATIONS,
                 CONFIG_ANNOTATION: pod.config_hash,
                 CODE_ANNOTATION: pod.code.version,
                 **_autoscaler_annotations(pod),

@@ -24,7 +24,7 @@ from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, SecretMissingError
-from valkeyctl.kube.endpointslices import enable_owners, ensure_endpoints, write_endpoints, write_slice
+from valkeyctl.kube.endpointslices import ensure_endpoints, upgrade_slices, write_endpoints, write_slice
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -443,8 +443,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             self.warn(warning)
 
     def complete_upgrade(self) -> None:
-        """Convert the EndpointSlices of release 0.2. The new ones inherit the switch for zone hints."""
-        if enable_owners(self.session.api, self._ref.namespace, self._ref.instance):
+        """Convert the EndpointSlices of earlier releases. New ones inherit the switch for zone hints."""
+        if upgrade_slices(self.session.api, self._ref.namespace, self._ref.instance):
             self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
 
     def check_interrupted(self) -> None:
