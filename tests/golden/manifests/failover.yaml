@@ -4,6 +4,8 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -41,6 +43,8 @@ spec:
   secretName: queue-cert
   secretTemplate:
     annotations:
+      argocd.argoproj.io/compare-options: IgnoreExtraneous
+      argocd.argoproj.io/sync-options: Prune=false,Delete=false
       example.com/owner: payments
       valkeyctl/owner: acme/valkey/dev/queue
     labels:
@@ -61,6 +65,8 @@ data: {}
 kind: ConfigMap
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -142,6 +148,8 @@ data:
 kind: ConfigMap
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -161,6 +169,8 @@ data:
 kind: ConfigMap
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -180,6 +190,8 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -198,6 +210,8 @@ spec:
   jobTemplate:
     metadata:
       annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
         example.com/owner: payments
       labels:
         app.kubernetes.io/component: backup
@@ -219,6 +233,8 @@ spec:
       template:
         metadata:
           annotations:
+            argocd.argoproj.io/compare-options: IgnoreExtraneous
+            argocd.argoproj.io/sync-options: Prune=false,Delete=false
             example.com/owner: payments
             linkerd.io/inject: disabled
           labels:
@@ -402,6 +418,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -497,6 +515,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -556,6 +576,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -638,6 +660,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -665,6 +689,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -692,6 +718,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -719,6 +747,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -745,6 +775,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -771,6 +803,8 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -797,6 +831,8 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -824,6 +860,8 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -848,6 +886,8 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -894,6 +934,8 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -929,6 +971,8 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1138,6 +1182,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1290,6 +1336,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1336,6 +1384,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1361,6 +1411,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1386,6 +1438,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -1414,6 +1468,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -1444,6 +1500,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -1469,6 +1527,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -1494,6 +1554,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -1525,6 +1587,8 @@ automountServiceAccountToken: false
 kind: ServiceAccount
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1543,6 +1607,8 @@ automountServiceAccountToken: false
 kind: ServiceAccount
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1560,6 +1626,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -1588,11 +1656,13 @@ spec:
   template:
     metadata:
       annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 55fd62e1d99c9aca+7095e6dc400abc69
+        valkeyctl/revision: 06769be99be699f7+248a351dd1123157
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -2090,6 +2160,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -2116,9 +2188,11 @@ spec:
   template:
     metadata:
       annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 50a57dcfb089cd1a
+        valkeyctl/revision: 160b210895711413
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue

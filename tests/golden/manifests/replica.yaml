@@ -5,6 +5,8 @@ data: {}
 kind: ConfigMap
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -75,6 +77,8 @@ data:
 kind: ConfigMap
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -90,6 +94,8 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -105,6 +111,9 @@ spec:
   failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
+      annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: cache
@@ -125,6 +134,8 @@ spec:
       template:
         metadata:
           annotations:
+            argocd.argoproj.io/compare-options: IgnoreExtraneous
+            argocd.argoproj.io/sync-options: Prune=false,Delete=false
             linkerd.io/inject: disabled
           labels:
             app.kubernetes.io/component: backup
@@ -281,6 +292,8 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -296,6 +309,9 @@ spec:
   failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
+      annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: cache
@@ -316,6 +332,8 @@ spec:
       template:
         metadata:
           annotations:
+            argocd.argoproj.io/compare-options: IgnoreExtraneous
+            argocd.argoproj.io/sync-options: Prune=false,Delete=false
             linkerd.io/inject: disabled
           labels:
             app.kubernetes.io/component: backup
@@ -516,6 +534,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -552,6 +572,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -575,6 +597,8 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -600,6 +624,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -730,6 +756,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -774,6 +802,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -797,6 +827,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -820,6 +852,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
@@ -846,6 +880,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
@@ -874,6 +910,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     external-dns.alpha.kubernetes.io/hostname: cache-ro.valkey.example.com
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -903,6 +941,8 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     external-dns.alpha.kubernetes.io/hostname: cache-rw.valkey.example.com
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
@@ -932,6 +972,8 @@ automountServiceAccountToken: false
 kind: ServiceAccount
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -948,6 +990,8 @@ automountServiceAccountToken: false
 kind: ServiceAccount
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
@@ -963,6 +1007,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
@@ -989,12 +1035,14 @@ spec:
   template:
     metadata:
       annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 59dd89aa1958d8ec+36c1d9a95cb1d062
+        valkeyctl/revision: ba07b3d69edcfdd3+192cf5fbcb7ccea4
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
