@@ -96,7 +96,8 @@ def limit_conditions(
     """Yield false conditions for memory limits that differ from the spec, or that leave too little headroom."""
     differing: dict[PodLimits, list[Member]] = {}
     for member, limit in sorted(limits.items()):
-        if limit.actual != limit.spec:
+        # Kubernetes rounds a quantity such as 1.2Gi up to whole bytes, and the spec rounds it down.
+        if abs((limit.actual or 0) - (limit.spec or 0)) > 1:
             differing.setdefault(PodLimits(limit.spec, limit.actual), []).append(member)
     for limit, members in differing.items():
         yield _difference(limit, members)

@@ -77,6 +77,10 @@ def test_limit_that_differs_from_the_spec_is_reported_once(limits: PodLimits, re
     assert fact in messages[reason]
 
 
+def test_limit_that_kubernetes_rounds_up_is_as_specified() -> None:
+    assert not limit_messages(PodLimits(1288490188, 1288490189))
+
+
 def test_small_headroom_gets_a_suggested_limit() -> None:
     limits = PodLimits(256 * MIB, 256 * MIB)
     for messages, fact in (
