@@ -40,6 +40,7 @@ from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
+from valkeyctl.dataplane.placement.tolerance import with_remedy
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ServerView
@@ -316,7 +317,7 @@ def _overview(found: FoundInstance, transport: str) -> Overview:
             zones = {**(found.status.zones if found.status else {}), **observation.zones}
             check = ToleranceCheck(api, found.namespace, found.desired, zones)
             tolerance = check.conditions(result.phase, observation.report.primaries, observation.pods)
-            result = replace(result, conditions=(*result.conditions, *guard, *tolerance))
+            result = replace(result, conditions=(*result.conditions, *guard, *map(with_remedy, tolerance)))
             result = _with_agent_checks(found, result, observation)
     if (source := found.desired.source) is not None:
         observed = None

@@ -20,11 +20,13 @@ from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.api.snapshot import prefetching
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
+from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
 from valkeyctl.kube.records.lockout import parse_lockout
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.auth.secret_distribution import describe_drift
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
+from valkeyctl.operations.move.plan import find_vacancy
 from valkeyctl.operations.pods.prefetch import observation_reads
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.release import release_after_update
@@ -131,7 +133,18 @@ def _compare_running(topology: Topology, status: InstanceStatus | None, query: D
         return replace(observation, up_to_date=False, rollout=(*observation.rollout, "remove the temporary replicas"))
     observation = topology.compare(status, query)
     has_surplus = departing_members(desired.ref, desired.replicas)
-    return replace(observation, up_to_date=False) if has_surplus else observation
+    return replace(observation, up_to_date=False) if has_surplus else _with_move(observation, desired, status)
+
+
+def _with_move(observation: Observation, desired: AssignmentInputs, status: InstanceStatus | None) -> Observation:
+    """Add the move of replicas that would restore fault tolerance, if there is one."""
+    if not any(condition.status is Status.FALSE for condition in observation.tolerance):
+        return observation
+    discovery = MemberDiscovery(kube_client(desired.ref), desired.namespace, desired.instance)
+    vacancy = find_vacancy(desired, discovery, status, read_pod_states(discovery, desired.members))
+    if vacancy is None or (move := vacancy.plan(observation)) is None:
+        return observation
+    return replace(observation, up_to_date=False, rollout=vacancy.preview(move))
 
 
 def _compare_paused(topology: Topology, api: Api) -> Observation:

@@ -36,6 +36,7 @@ from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.memory.stall import FAILING_SYNC_REMEDY
+from valkeyctl.operations.move.execute import abandonment_warning, cancel_move, end_move, is_only_a_move, start_move
 from valkeyctl.operations.output.progress import ProgressReporter
 from valkeyctl.operations.pods.repair import (
     label_temporary_pods,
@@ -73,7 +74,7 @@ _POLL_INTERVAL_S = 0.3
 
 
 def pass_through_interim_spec(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> None:
-    """Resize Pods in place, roll out under the interim spec, if there is one, and leave any temporary replicas.
+    """Resize Pods or start a move, roll out under the interim spec, if there is one, and leave any temporary replicas.
 
     A temporary replica is removed by the first later spec that lacks it.
     """
@@ -86,6 +87,9 @@ def pass_through_interim_spec(topology: Topology, context: UpdateContext, discov
     if headroom or any(needs_only_resize(pod, desired.workload_revision) for pod in pods):
         _resize_in_place(replace(topology, desired=current), context, headroom)
         pods = volumes.read_pods(desired.members)
+    elif start_move(topology, context, discovery, pods):
+        pods = volumes.read_pods(desired.members)
+    context.cleanup.callback(end_move, context.api, pods)
     interim = interim_spec(desired, pods, formed=context.formed, is_resumed=bool(current.temporary_members))
     if current.has_extra_copy:
         uses_extra_copy = desired.extra_copy is not ExtraCopyMode.DISABLED and is_unfinished(pods)
@@ -98,8 +102,7 @@ def pass_through_interim_spec(topology: Topology, context: UpdateContext, discov
             current = with_extra_copy(interim)
             _run_interim(replace(topology, desired=current), context, remaining=desired.replicas)
         except NoRoomError as error:
-            context.warn(fallback_warning(error.cause))
-            context.reporter.recorder.warning("NoExtraCopy", fallback_warning(error.cause))
+            _do_without_extra_copy(context, pods, error.cause)
         else:
             return
     if current.replicas > interim.replicas:
@@ -107,6 +110,16 @@ def pass_through_interim_spec(topology: Topology, context: UpdateContext, discov
             _leave_temporary_replicas(updater, context, interim.replicas)
     if interim is not desired:
         _run_interim(replace(topology, desired=interim), context, remaining=desired.replicas)
+
+
+def _do_without_extra_copy(context: UpdateContext, pods: Sequence[PodState], cause: str) -> None:
+    """Warn that the rollout continues without extra copies. A move is not worth that risk, and is canceled."""
+    if is_only_a_move(pods):
+        cancel_move(context.api, pods)
+        context.warn(abandonment_warning(f"no extra copy: {cause}"))
+    else:
+        context.warn(fallback_warning(cause))
+        context.reporter.recorder.warning("NoExtraCopy", fallback_warning(cause))
 
 
 @contextmanager

@@ -39,6 +39,7 @@ from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config.verify import verify_config, verify_modules
 from valkeyctl.operations.data_loss import await_loss_reports, forget_removed_shards, report_new_losses
+from valkeyctl.operations.move.execute import allow_next_move
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods.agents import replace_rejected_tokens
@@ -175,12 +176,16 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
 
 
 def _with_tolerance(health: Health, updater: AnyUpdater, context: UpdateContext) -> Health:
-    """Add the condition `FaultTolerant`, and warn of a new risk."""
+    """Add the condition `FaultTolerant`, and warn of a risk that is new or has outlasted a move."""
     session = updater.session
     previous = context.previous or InstanceStatus("")
     check = ToleranceCheck(context.api, session.ref.namespace, session.desired)
-    tolerance = check.conditions(health.phase, health.primaries, updater.watch.read_pods(session.members))
-    if tolerance != tolerance_in(previous.conditions) and (risk := tolerance_warning(tolerance)):
+    pods = updater.watch.read_pods(session.members)
+    tolerance = check.conditions(health.phase, health.primaries, pods)
+    if any(condition.status is Status.TRUE for condition in tolerance):
+        allow_next_move(context.api, pods)
+    is_new = tolerance != tolerance_in(previous.conditions)
+    if (is_new or any(pod.move for pod in pods)) and (risk := tolerance_warning(tolerance)):
         context.warn(risk)
     return replace(health, conditions=(*health.conditions, *tolerance))
 

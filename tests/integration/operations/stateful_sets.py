@@ -23,6 +23,7 @@ class StatefulSets:
         broken: Maps a revision to the waiting reason and message of its Pods, or to `("", "")` if they start.
         sidecars: Maps a revision to the statuses of additional containers in its Pods.
         nodes: Kubernetes node overrides by member, e.g. `{"s0-0": "node1"}`.
+        pod_spec: Further fields in the spec of each Pod.
         gone: Members whose Pods are not recreated.
         volumes: Whether a new Pod keeps the data of its predecessor.
         made: The members whose Pods were recreated, in order.
@@ -33,6 +34,7 @@ class StatefulSets:
     broken: Callable[[str], tuple[str, str]] = lambda _revision: ("", "")
     sidecars: Callable[[str], list[dict[str, Any]]] = lambda _revision: []
     nodes: dict[str, str] = field(default_factory=dict[str, str])
+    pod_spec: dict[str, Any] = field(default_factory=dict[str, Any])
     gone: set[Member] = field(default_factory=set[Member])
     volumes: bool = False
     made: list[Member] = field(default_factory=list[Member])
@@ -58,6 +60,7 @@ class StatefulSets:
             address = self.fleet.directory()[member].address
             manifest = pod(member.shard, member.ordinal, revision=revision, podIP=address)
         manifest["status"]["containerStatuses"] += self.sidecars(revision)
+        manifest["spec"] |= self.pod_spec
         manifest["spec"]["nodeName"] = self.nodes.get(str(member), manifest["spec"]["nodeName"])
         self.fake.put(f"{PODS}/sessions-{member}", manifest)
 

@@ -164,6 +164,10 @@ def test_one_pod_goes_first_and_then_one_per_shard() -> None:
     assert rounds == ["s0-1", "s0-2 s1-0", "s1-1", "s0-0 s1-2"]
 
 
+def reject_names(_: object, hosts: list[str]) -> Mock:
+    return Mock(missing_names=hosts)
+
+
 @pytest.mark.parametrize("fact", ["", "PVC data-sessions-s0-1", "not valid for sessions-s0-1", "Insufficient memory"])
 def test_temporary_replica_is_checked_only_for_the_fallback(
     world: World, monkeypatch: pytest.MonkeyPatch, fact: str
@@ -175,7 +179,7 @@ def test_temporary_replica_is_checked_only_for_the_fallback(
     if "not valid" in fact:
         desired = replace(desired, credentials={"tls": "own"})
         monkeypatch.setattr(interim, "read_certificates", Mock())
-        monkeypatch.setattr(interim, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
+        monkeypatch.setattr(interim, "verify_certificates", reject_names)
     trial_pod = unschedulable(0, 1, fact) if "memory" in fact else pod(0)
     node = DryRunNode(world.fake, lambda _spec: trial_pod["status"])
 

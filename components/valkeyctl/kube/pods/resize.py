@@ -73,7 +73,7 @@ def request_size(api: Api, pod: PodState, size: Size, *, dry_run: bool = False) 
 
 def mark_resizing(api: Api, pod: PodState) -> None:
     """Make a Pod outdated under every template, so that any later update completes or reverts its resize."""
-    _patch_metadata(api, pod, {"annotations": {REVISION_ANNOTATION: resizing_revision(pod.revision)}})
+    patch_metadata(api, pod, {"annotations": {REVISION_ANNOTATION: resizing_revision(pod.revision)}})
 
 
 def mark_resized(api: Api, pod: PodState, workload: Object) -> None:
@@ -84,7 +84,7 @@ def mark_resized(api: Api, pod: PodState, workload: Object) -> None:
         ONLY_COPY_ANNOTATION: annotation_of(template, ONLY_COPY_ANNOTATION) or None,
     }
     labels = {CONTROLLER_REVISION_LABEL: workload["status"]["updateRevision"]}
-    _patch_metadata(api, pod, {"annotations": annotations, "labels": labels})
+    patch_metadata(api, pod, {"annotations": annotations, "labels": labels})
 
 
 def announce_memory_limits(api: Api, pods: Collection[PodState]) -> None:
@@ -95,10 +95,10 @@ def announce_memory_limits(api: Api, pods: Collection[PodState]) -> None:
     unfinished = {pod.member.shard for pod in pods if pod.outdated}
     for pod in pods:
         if pod.unannounced_memory_limit and pod.member.shard not in unfinished:
-            _patch_metadata(api, pod, {"annotations": {MEMORY_LIMIT_ANNOTATION: str(pod.unannounced_memory_limit)}})
+            patch_metadata(api, pod, {"annotations": {MEMORY_LIMIT_ANNOTATION: str(pod.unannounced_memory_limit)}})
 
 
-def _patch_metadata(api: Api, pod: PodState, metadata: Object) -> None:
+def patch_metadata(api: Api, pod: PodState, metadata: Object) -> None:
     """Patch a Pod unless it has been deleted. Its successor has the current template, and rejects the UID."""
     with suppress(ApiNotFoundError):
         try:
