@@ -13,7 +13,7 @@ from hashlib import blake2b
 
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
 from valkeyctl.backup.restore.reader import Entry, Expiry, read_database
-from valkeyctl.backup.sources import ServerState
+from valkeyctl.backup.sources import ServerState, UnstableError
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.info import keys_by_database
 
@@ -27,21 +27,32 @@ _NO_CHECKSUM = bytes(8)
 """The checksum that a server does not verify. The manifest has the file's SHA-256 checksum."""
 _SHORT_LENGTHS = 64
 _LENGTH_OF_32_BITS = b"\x80"
+_DIGEST_BYTES = 10
+_BUCKETS = 1 << 16
+_BUCKET_KEYS = 32
+_SURELY_REMEMBERED = 200_000
+"""The number of recent keys that `RecentKeys` has, except with a probability of less than 1e-20 for each."""
+_MAX_SHRINK = 1000
+"""The factor by which a database may shrink during its copy. A bucket then spans some ten thousand earlier keys."""
 
 
-class SeenKeys:
-    """A set of keys in about ten bytes each. `SCAN` can repeat a key, and a server refuses a file that does."""
+class RecentKeys:
+    """A set of about the last two million keys, in 20 MiB of digests. A server refuses a file that repeats a key.
+
+    `SCAN` repeats keys only when a hash table shrinks, and only those that now share a bucket with its cursor. Those
+    are the most recent ones. Source: the comment on `dictScan` in Valkey's `src/dict.c`.
+    """
 
     def __init__(self) -> None:
-        self._buckets = defaultdict[bytes, bytearray](bytearray)
+        self._buckets = defaultdict[int, bytearray](bytearray)
 
     def add(self, key: bytes) -> bool:
         """Add a key, and return whether it is new."""
-        digest = blake2b(key, digest_size=12).digest()
-        bucket = self._buckets[digest[:2]]
+        digest = blake2b(key, digest_size=2 + _DIGEST_BYTES).digest()
+        bucket = self._buckets[int.from_bytes(digest[:2]) % _BUCKETS]
         if digest[2:] in bucket:
             return False
-        bucket.extend(digest[2:])
+        bucket[:] = digest[2:] + bucket[: (_BUCKET_KEYS - 1) * _DIGEST_BYTES]
         return True
 
 
@@ -78,9 +89,15 @@ def _head(functions: bytes) -> bytes:
 def _database(server: Connection, number: int) -> Iterator[bytes]:
     server.call(("SELECT", number))
     yield _SELECT + _length(number)
-    seen = SeenKeys()
+    recent = RecentKeys()
+    scanned = 0
     for batch in read_database(server, Expiry.ABSOLUTE):
-        yield b"".join([_record(entry) for entry in batch if seen.add(entry[0])])
+        scanned += len(batch)
+        yield b"".join([_record(entry) for entry in batch if recent.add(entry[0])])
+    remaining = keys_by_database(server.info()).get(f"db{number}", 0)
+    may_repeat_keys = scanned > _SURELY_REMEMBERED and scanned > remaining * _MAX_SHRINK
+    if may_repeat_keys:
+        raise UnstableError(f"database {number} was emptied while its keys were copied")
 
 
 def _record(entry: Entry) -> bytes:

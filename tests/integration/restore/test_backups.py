@@ -31,6 +31,7 @@ from tests.integration.restore.harness import (
     scratch_server,
     store_backup,
 )
+from valkeyctl.backup import create
 from valkeyctl.backup import scratch as scratch_module
 from valkeyctl.backup.manifest import write_manifest
 from valkeyctl.backup.report import EXIT_PERMANENT, PermanentError, Reporter
@@ -64,6 +65,27 @@ def test_backup_of_a_cluster_is_restored_into_more_shards_and_into_a_replication
     with running(NEWEST, replicas=1) as group:
         assert pod.run("restore", "--backup", BACKUP, into=group, scratch=scratch).result["copiedKeys"] == FILLED
         assert contents_of(group.replicas[0]) == group.contents() == expected
+
+
+@pytest.mark.parametrize(("version", "shards"), [("8.1", 3), (NEWEST, 0)])
+def test_key_by_key_backup_is_verified_and_restored_with_a_warning(
+    pod: JobPod, scratch: ScratchServer, monkeypatch: pytest.MonkeyPatch, version: str, shards: int
+) -> None:
+    monkeypatch.setattr(create, "SNAPSHOT_ATTEMPTS", 0)
+    with running(version, shards) as origin:
+        fill(origin)
+        manifest = store_backup(origin, pod.storage)
+        expected = origin.contents()
+    # In a busy cache, the count from before the copy is not that of the file.
+    miscounted = tuple(replace(shard, keys=shard.keys + 500) for shard in manifest.shards)
+    write_manifest(DirectoryStorage(pod.storage), replace(manifest, shards=miscounted))
+    assert pod.run("verify", scratch=scratch).result["keys"] == FILLED
+    with running(NEWEST, shards=2) as target:
+        restored = pod.run("restore", "--backup", BACKUP, into=target, scratch=scratch)
+        assert restored.result["copiedKeys"] == FILLED
+        assert "not from one point in time" in restored.log
+        assert target.contents() == expected
+        assert target.on_all(("FCALL", "hello", 0)) == [b"hello"] * 2
 
 
 def test_named_backup_is_restored_instead_of_the_latest(
