@@ -41,6 +41,8 @@ def limited_memory(**config: str) -> Generator[None]:
         configure(pod, {**settings, "repl-timeout": "60", "bind-source-addr": pod.address})
         args = ReplicaArgs if isinstance(pod, GroupPod) else ClusterArgs
         spec: dict[str, Any] = {"version": pod.line, "config": {"maxmemory-policy": "allkeys-lru", **config}}
+        if args is ReplicaArgs:
+            spec["minReplicasToWrite"] = 0
         if "appendonly" in config:
             spec["persistence"] = {"size": "2Gi"}
         (pod.folder / "config" / "live.conf").write_text(live_file(args.model_validate(spec)))
@@ -109,9 +111,19 @@ def _write(server: Connection, numbers: list[int]) -> None:
 
 @dataclass
 class Waits:
-    """The seconds for which each batch of writes waited for its replies."""
+    """The seconds for which each batch of writes waited for its replies, and the time at which it was sent."""
 
     seconds: list[float] = field(default_factory=list[float])
+    sent_at: list[float] = field(default_factory=list[float])
+
+    @property
+    def worst_minute_s(self) -> float:
+        """Return the most seconds of any minute that were spent in waits of more than 0.2 s."""
+        stalls = [(at, seconds) for at, seconds in zip(self.sent_at, self.seconds, strict=True) if seconds > 0.2]
+        minutes = (
+            [min(seconds, first + 60 - at) for at, seconds in stalls if 0 <= at - first < 60] for first, _ in stalls
+        )
+        return max(map(sum, minutes), default=0.0)
 
     def __str__(self) -> str:
         return f"{len(self.seconds) * BATCH} writes; stalls: {[round(one, 2) for one in self.seconds if one > 0.5]}"
@@ -128,6 +140,7 @@ def writing(pods: Pods, rate: int, keys: int) -> Generator[Waits]:
                 started = time.monotonic()
                 _write(server, [number * 7919 % keys for number in range(first, first + BATCH)])
                 waits.seconds.append(time.monotonic() - started)
+                waits.sent_at.append(started)
                 if done.wait(BATCH / rate - waits.seconds[-1]):
                     return
 

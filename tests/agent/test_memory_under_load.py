@@ -3,33 +3,32 @@
 from __future__ import annotations
 
 import io
-import re
 import time
 from collections.abc import Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, SECOND
-from tests.agent.limited_memory import LIMIT, Waits, connect, fill, limited_memory, stats, writing
+from tests.agent.limited_memory import Waits, connect, fill, limited_memory, stats, writing
 from tests.agent.pods import Pods, eventually
+from tests.agent.slow_replica import throttled_replica
 from tests.agent.topologies import MANUAL, formed_group
 from tests.dataplane.cluster_helpers import spec_of
-from tests.dataplane.servers import PORT
 from tests.integration.backup.instances import loaded
 from tests.passwords import SYSTEM_PASSWORDS
-from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.storage import DirectoryStorage
-from valkeyctl.dataplane.auth.acl import BACKUP, REPLICATION
+from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.dataplane.connection.client import Credentials
-from valkeyctl.dataplane.memory_budget import MemoryBudget
+from valkeyctl.dataplane.model import Member
 
 FULL = 220_000
 """More keys than fit into any `maxmemory` of these tests."""
@@ -46,37 +45,31 @@ def shard(version: str, replicas: int, **config: str) -> Generator[Pods]:
         assert run_ids == {member: cluster.run_id(pods, member) for member in pods.pods}
 
 
-def assert_only_brief_pauses(pods: Pods, waits: Waits) -> None:
+def assert_only_brief_pauses(waits: Waits) -> None:
     assert max(waits.seconds) < 2
-    assert sum(map(float, re.findall(r"resuming writes after (\S+) s", pods.logs()))) < 6
+    assert waits.worst_minute_s < 6
 
 
-def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: str) -> None:
-    with shard(version, replicas=1) as pods:
-        primary, password = pods.pods[FIRST], SYSTEM_PASSWORDS[REPLICATION].encode()
+def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: str, tmp_path: Path) -> None:
+    with (
+        shard(version, replicas=1) as pods,
+        throttled_replica(pods.pods[FIRST], tmp_path) as (replica, link),
+        replica.client() as client,
+    ):
+        primary = pods.pods[FIRST]
+        eventually(lambda: client.info()["master_link_status"] == "up", pods)
         fill(pods, 100_000)
-
-        def sync(bytes_per_s: float) -> float:
-            """Act as a second replica until the transfer ends, and return the seconds until it began."""
-            with connect_authenticated(primary.address, PORT, [password], 60, user=REPLICATION) as replica:
-                replica.execute(("REPLCONF", "capa", "eof", "version", stats(pods)["valkey_version"]))
-                replica.send(("PSYNC", "?", "-1"))
-                started = time.monotonic()
-                eventually(lambda: replica.stream.recv(64).strip(), pods)
-                delay_s = time.monotonic() - started
-                with suppress(ConnectionResetError):
-                    while bytes_per_s and (received := len(replica.stream.recv(1 << 16))):
-                        assert time.monotonic() - started < TIMEOUT_S
-                        time.sleep(received / bytes_per_s)
-            return delay_s
-
+        link.bytes_per_s = 1_000_000
         with writing(pods, 6000, keys=100_000) as waits:
-            delays = [sync(1e6), sync(1e6), sync(0)]
-        assert_only_brief_pauses(pods, waits)
-        assert delays[2] >= 2
-        assert "2 in a row have failed" in primary.log()
+            eventually(lambda: "2 in a row have failed" in primary.log(), pods, TIMEOUT_S)
+            eventually(lambda: "state=wait_bgsave" in str(pods.execute(FIRST, "INFO", "replication")), pods)
+            time.sleep(1)
+            assert not stats(pods)["rdb_bgsave_in_progress"], "the third sync is delayed"
+        assert_only_brief_pauses(waits)
         assert "reverted a manual change" not in primary.log()
         assert stats(pods, SECOND)["master_link_status"] == "up"
+        link.bytes_per_s = 0
+        eventually(lambda: client.info()["master_link_status"] == "up", pods, TIMEOUT_S)
 
 
 def test_slow_aof_rewrite_of_a_replica_backs_off_while_writes_continue(version: str) -> None:
@@ -87,7 +80,7 @@ def test_slow_aof_rewrite_of_a_replica_backs_off_while_writes_continue(version: 
         server_log = pods.pods[SECOND].folder / "server.log"
         with writing(pods, 6000, keys=FULL) as waits:
             eventually(lambda: "will retry in 1 minutes" in server_log.read_text(), pods, TIMEOUT_S)
-        assert_only_brief_pauses(pods, waits)
+        assert_only_brief_pauses(waits)
         assert "ended a fork" in pods.pods[SECOND].log()
         assert list(pods.pods[SECOND].folder.glob("data/temp-rewriteaof-*")) == []
 
@@ -112,7 +105,7 @@ def test_backup_of_a_full_and_busy_cache_finishes(version: str, tmp_path: Path) 
         backup = BackupRun(servers, storage, Reporter(io.StringIO()), Creator("test", "t"), "cluster", wait_s=60)
         with writing(pods, 3500, keys=10 * FULL) as waits:
             manifest = backup.run()
-        assert_only_brief_pauses(pods, waits)
+        assert_only_brief_pauses(waits)
     assert manifest.shards[0].key_by_key
     with loaded(version, storage, manifest, manifest.shards[0]) as client:
         assert client.dbsize() == pytest.approx(manifest.keys, rel=0.1)
@@ -137,7 +130,29 @@ def test_only_replica_of_a_full_and_busy_cache_is_replaced_in_a_few_attempts(ver
         after = stats(pods)
         assert after["run_id"] == before["run_id"]
         assert after["sync_full"] - before["sync_full"] <= 6
-        assert max(waits.seconds) < MemoryBudget(LIMIT).longest_pause_s + 1
+        assert max(waits.seconds) < 20
+
+
+def test_both_replicas_of_a_full_and_busy_cache_are_replaced_in_turn(version: str) -> None:
+    with limited_memory(), formed_group(version, MANUAL, replicas=2) as (pods, _):
+        fill(pods, FULL)
+        before = stats(pods)
+
+        def has_caught_up(member: Member) -> bool:
+            offset = stats(pods)["master_repl_offset"]
+            time.sleep(0.2)
+            replica = stats(pods, member)
+            return replica.get("master_link_status") == "up" and replica["master_repl_offset"] >= offset
+
+        with writing(pods, 5000, keys=10 * FULL) as waits:
+            for member in (SECOND, Member(0, 2)):
+                pods.kill_pod(member)
+                pods.start_pod(member, empty=True)
+                eventually(partial(has_caught_up, member), pods, TIMEOUT_S)
+        assert_only_brief_pauses(waits)
+        assert stats(pods)["run_id"] == before["run_id"]
+        assert stats(pods)["sync_full"] - before["sync_full"] <= 5
+        eventually(lambda: pods.execute(FIRST, "CONFIG", "GET", "rdbcompression") == ["rdbcompression", "yes"], pods)
 
 
 def test_burst_of_messages_for_a_slow_node_evicts_no_key(version: str) -> None:

@@ -134,8 +134,8 @@ class MemoryBudget:
         return self.limit - self.reserve // 2
 
     @property
-    def longest_pause_s(self) -> float:
-        """Return the seconds for which writes may wait for a fork that the data depends on: 100 s for each GiB."""
+    def essential_pauses_s(self) -> float:
+        """Return the total seconds of the pauses for a fork that the data depends on: 100 s for each GiB."""
         return max(40.0, 100 * self.limit / (1024 * MIB))
 
     def stream_credit(self, used: int) -> int:

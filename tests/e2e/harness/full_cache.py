@@ -18,6 +18,8 @@ CLUSTER = "cluster"
 #: More values of 1 kB than fit into the default limit of 256Mi, and a number that remains after eviction.
 VALUES, MIN_KEYS = 220_000, 100_000
 WRITES_PER_S = 5000
+#: The memory guard's bound of 2 s, and the time that the client needs on a busy machine.
+MAX_GAP_S = 2.5
 MAXMEMORY = MemoryBudget(256 * MIB).maxmemory
 #: The same `maxmemory` with Valkey's own buffer limits, and a limit at which the memory guard never acts.
 AMPLE_MEMORY = {
@@ -33,7 +35,7 @@ AMPLE_MEMORY = {
 
 @dataclass(frozen=True)
 class FullCache:
-    """One primary and one replica under `allkeys-lru`."""
+    """One primary and its replicas, by default one, under `allkeys-lru`."""
 
     instance: Cluster | ReplicationGroup
 
@@ -56,9 +58,9 @@ class FullCache:
         return scraper.scrape(self.instance.pods()[pod], AGENT_PORT).value(f"valkey_agent_{name}")
 
     def roles(self) -> tuple[str, str]:
-        """Wait until the instance is Ready, and return the Pods of the primary and the replica."""
+        """Wait until the instance is Ready, and return the Pods of the primary and a replica."""
         self.instance.healed()
-        primary, replica = sorted(self.instance.pods(), key=lambda pod: self.info(pod)["role"])
+        primary, replica, *_ = sorted(self.instance.pods(), key=lambda pod: self.info(pod)["role"])
         return primary, replica
 
     def fill(self) -> Flood:
@@ -73,13 +75,13 @@ class FullCache:
 
     @contextmanager
     def under_load(self, rate: float = WRITES_PER_S) -> Generator[Flood]:
-        """Write new keys during the block. Assert afterwards that nothing restarted, and that both copies are full."""
+        """Write new keys during the block. Assert afterwards that nothing restarted, and that all copies are full."""
         restarts = self.restarts()
         with self.instance.client.flooding(self.instance.endpoints[0], rate) as flood:
             yield flood
-            pods = self.roles()
+            self.roles()
         assert self.restarts() <= restarts
-        for pod in pods:
+        for pod in self.instance.pods():
             assert int(self.command(pod, "DBSIZE")) > MIN_KEYS, pod
 
     def replace(self, pod: str) -> None:
@@ -114,7 +116,7 @@ def deploy_full_cache(sandbox: Sandbox, architecture: str, **changes: Any) -> Fu
     cache = FullCache(
         Cluster(sandbox.kube, stack, sandbox.client(stack))
         if architecture == CLUSTER
-        else replication.wrap_deployed(sandbox, stack, architecture, replicas=1)
+        else replication.wrap_deployed(sandbox, stack, architecture, replicas=changes.get("replicas", 1))
     )
     cache.fill()
     return cache

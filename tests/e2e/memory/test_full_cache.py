@@ -9,9 +9,10 @@ import pytest
 
 from tests.e2e.harness import direct
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
-from tests.e2e.harness.full_cache import CLUSTER, MIN_KEYS, FullCache, deploy_full_cache
+from tests.e2e.harness.full_cache import CLUSTER, MAX_GAP_S, MIN_KEYS, FullCache, deploy_full_cache
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import Sandbox
+from tests.e2e.harness.slow_link import limit_ingress
 from tests.e2e.journeys.commands import status
 from valkeyctl.agent.memory.state import WINDOW_S
 from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
@@ -39,6 +40,32 @@ def test_full_sync_and_rolling_update_under_load(sandbox: Sandbox) -> None:
         stack.merge(cache.instance.name, restart="again")
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert before.isdisjoint(pod["metadata"]["uid"] for pod in cache.instance.pods().values())
+
+
+def test_two_replicas_roll_out_under_load_and_a_slow_one_holds_up_no_write(sandbox: Sandbox) -> None:
+    """With the default of two replicas, another good copy always exists, so every sync gets only brief pauses."""
+    cache = deploy_full_cache(sandbox, "replica", replicas=2)
+    stack, name = cache.instance.stack, cache.instance.name
+    before = {pod["metadata"]["uid"] for pod in cache.instance.pods().values()}
+    with cache.under_load() as rollout:
+        stack.merge(name, restart="again")
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    print("rollout:", rollout)  # noqa: T201 - `-rP` shows it
+    assert before.isdisjoint(pod["metadata"]["uid"] for pod in cache.instance.pods().values())
+
+    primary, replica = cache.roles()
+    ended = cache.metric(primary, "children_ended_total")
+    with cache.instance.client.flooding(cache.instance.endpoints[0], 6000) as flood:
+        limit_ingress(cache.instance.pods()[replica], 1_000_000)
+        eventually(
+            "the slow sync is ended",
+            lambda: cache.metric(primary, "children_ended_total") > ended,
+            timeout_s=TIMEOUT_S,
+            pause_s=3,
+        )
+    print("slow link:", flood)  # noqa: T201
+    assert (flood.errors, cache.restarts()) == ({}, 0)
+    assert max(rollout.gap_s, flood.gap_s) < MAX_GAP_S
 
 
 def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.harness import direct, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
-from tests.e2e.harness.full_cache import MIN_KEYS, FullCache
+from tests.e2e.harness.full_cache import MAX_GAP_S, MIN_KEYS, FullCache
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.journeys.commands import status
@@ -17,8 +17,6 @@ from tests.e2e.journeys.commands import status
 pytestmark = pytest.mark.xdist_group("standby")
 
 TIMEOUT_S = 180
-#: The bound of 2 s, and the time that the client needs on a busy machine.
-MAX_GAP_S = 2.5
 SMALL, PERSISTENT = "small", "persistent"
 Instances = dict[str, FullCache]
 

@@ -14,7 +14,7 @@ from valkeyctl.agent.memory import clients, fragmentation
 from valkeyctl.agent.memory.backoff import Backoff, plan_backoff
 from valkeyctl.agent.memory.reading import Primary, Reading, Replica, Usage, Volume
 from valkeyctl.agent.memory.rules import Cause, End, Pause, Rewrite, Run, decide
-from valkeyctl.agent.memory.state import Fork, State, observe
+from valkeyctl.agent.memory.state import Fork, Span, State, observe
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Address
 
@@ -124,6 +124,27 @@ def test_members_share_the_bounds_and_slow_work_gets_no_long_pause() -> None:
     assert worst_minute_s < 6
 
 
+def test_writes_resume_within_20_s_during_a_longer_essential_sync() -> None:
+    member = Forker(ESSENTIAL["the only replica"], fork_s=30)
+    assert 15 < simulate(member, seconds=32)[0] < 19
+    assert member.finished
+
+
+def test_long_pauses_in_a_row_count_for_more_than_a_minute() -> None:
+    state = State()
+    for tick, (before, after) in enumerate(pairwise(replace(reading(190), at=at) for at in range(101))):
+        state = observe(replace(state, is_pausing=tick % 10 > 0), before, after)
+    assert state.paused_s == 90
+
+
+@pytest.mark.parametrize(("writes", "pauses_again"), [(None, False), (499, False), (500, True)])
+def test_burst_of_writes_shortens_the_gap_between_two_pauses(writes: int | None, *, pauses_again: bool) -> None:
+    before = replace(reading(230, mem_aof_buffer=20 * MIB), at=1.5)
+    after = replace(before, at=1.52, primary=Primary(writes=writes))
+    state = observe(State((Span(0, 1.5, writes=0),)), before, after)
+    assert decide(after, state) == (Pause(Cause.AOF_BUFFER, 1.5) if pauses_again else Run())
+
+
 def test_long_pause_ends_when_the_sync_stops_advancing() -> None:
     assert 2 < simulate(Forker(saving(replica()), fork_s=6, freezes_s=5))[0] < 7
 
@@ -140,6 +161,15 @@ def test_only_replica_is_judged_by_its_speed_while_writes_wait() -> None:
     state = State(fork=Fork(7, started_at=0, advanced_at=4, used_before=190 * MIB, written=5 * MIB))
     assert decide(before, state) == Pause(Cause.CHILD, 1.5)
     for sent_mib, expected in ((8, Pause(Cause.CHILD, 5)), (1, End(ANY))):
+        after = replace(before, at=5, info={**before.info, "total_net_repl_output_bytes": str(sent_mib * MIB)})
+        assert decide(after, observe(replace(state, is_pausing=True), before, after)) == expected
+
+
+def test_second_replica_is_judged_by_its_speed_while_writes_wait() -> None:
+    before = replace(saving(replica(), IN_SYNC), at=4, usage=Usage(LIMIT, 230 * MIB, child=7))
+    state = State(fork=Fork(7, started_at=0, advanced_at=4, used_before=190 * MIB, written=5 * MIB))
+    assert decide(before, state) == Pause(Cause.CHILD, 1.5)
+    for sent_mib, expected in ((20, Pause(Cause.CHILD, 0.5)), (8, End(ANY))):
         after = replace(before, at=5, info={**before.info, "total_net_repl_output_bytes": str(sent_mib * MIB)})
         assert decide(after, observe(replace(state, is_pausing=True), before, after)) == expected
 
@@ -186,23 +216,44 @@ def test_first_aof_does_not_wait_for_the_backoff_of_earlier_rewrites() -> None:
     assert decide(postponed, State(forked_at=-30)) == Run()
 
 
+def test_sync_of_a_second_replica_waits_for_the_whole_allowance() -> None:
+    spent, regaining = State((Span(-4, 0),)), State((Span(-1, 0),))
+    waiting = reading(190, replica(), IN_SYNC, slave0="state=wait_bgsave")
+    assert plan_backoff(waiting, spent, Backoff()).delay_s == 0, "the pauses were not for memory"
+    assert plan_backoff(saving(replica(), IN_SYNC), regaining, Backoff()).delay_s == 0, "enough is left"
+    backoff = plan_backoff(saving(replica(), IN_SYNC), spent, Backoff())
+    assert (backoff.delay_s, backoff.held) == (63, ())
+    assert plan_backoff(reading(190, IN_SYNC), spent, backoff).delay_s == 63
+    held = plan_backoff(waiting, regaining, backoff)
+    assert held.held == (("_replication", "10.0.0.1"),)
+    released = plan_backoff(waiting, State(), held)
+    assert (released.delay_s, released.skips_compression) == (0, True)
+    assert plan_backoff(reading(190, replica()), spent, backoff).delay_s == 0, "it is the only replica"
+    assert plan_backoff(reading(190, replica("_backup", command="sync"), IN_SYNC), spent, backoff).delay_s == 0
+
+
+def retry(observed: Reading, previous: Backoff) -> Backoff:
+    return plan_backoff(observed, State(), previous)
+
+
 def test_failing_replica_backs_off_without_holding_up_another() -> None:
     backoff, delays, sick = Backoff(), list[int](), replica()
     for attempt in range(8):
         sick = replace(sick, client_id=attempt)
-        backoff = plan_backoff(reading(190, sick, IN_SYNC), backoff)
+        backoff = retry(reading(190, sick, IN_SYNC), backoff)
         delays.append(backoff.delay_s)
+        assert backoff.skips_compression == (attempt in (1, 3, 5, 7))
     assert delays == [0, 0, 3, 7, 15, 31, 63, 63]
-    assert plan_backoff(reading(190, sick), backoff).delay_s == 15, "it is the only replica"
-    assert plan_backoff(reading(190, replace(sick, command="replconf")), backoff) == Backoff()
-    assert plan_backoff(replace(reading(190), at=31), plan_backoff(reading(190), backoff)) == Backoff()
+    assert retry(reading(190, sick), backoff).delay_s == 15, "it is the only replica"
+    assert retry(reading(190, replace(sick, command="replconf")), backoff) == Backoff()
+    assert retry(replace(reading(190), at=31), retry(reading(190), backoff)) == Backoff()
 
     new = replace(replica(), client_id=50, host="10.0.0.2")
-    both = plan_backoff(reading(190, sick, new, slave0="state=wait_bgsave", slave1="state=wait_bgsave"), backoff)
+    both = retry(reading(190, sick, new, slave0="state=wait_bgsave", slave1="state=wait_bgsave"), backoff)
     assert (both.delay_s, both.deferred) == (1, (sick,))
-    assert plan_backoff(reading(190, new), both).failed == ()
+    assert retry(reading(190, new), both).failed == ()
     loading = reading(190, sick, new, slave0="state=online", slave1="state=wait_bgsave")
-    assert plan_backoff(loading, backoff).deferred == ()
+    assert retry(loading, backoff).deferred == ()
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])

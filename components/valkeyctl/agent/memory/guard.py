@@ -20,9 +20,11 @@ from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.agent.write_pause import WritePause
 from valkeyctl.dataplane.memory_budget import MIB, SYNC_BACKOFF_S, SYNC_DELAY, MemoryBudget, limit_for_fork
+from valkeyctl.dataplane.settings import read_directives
 from valkeyctl.kube.labels import MemoryEvent
 
 SOURCE = "memory"
+COMPRESSION = "rdbcompression"
 GROWTH_BYTES_PER_S = 2000 * MIB
 """Twice the rate at which one server thread can copy pages. It sets the interval between checks."""
 MIN_INTERVAL_S = 0.01
@@ -43,7 +45,9 @@ class MemoryGuard:
         self._pause = WritePause(self._local, topology)
         self._connection = KeptConnection(self._local.open)
         self._events = PodEvents(self._local, SOURCE)
-        self._cap = FragmentationCap(AppliedConfig(self._environment.run, self._environment.spec_memory_limit))
+        self._applied = AppliedConfig(self._environment.run, self._environment.spec_memory_limit)
+        self._cap = FragmentationCap(self._applied)
+        self._skips_compression = False
         self._last: Reading | None = None
         self._state = State()
         self._backoff = Backoff()
@@ -140,8 +144,10 @@ class MemoryGuard:
             self._connection.open().execute(("CLIENT", "KILL", "ID", replica.client_id))
 
     def _back_off(self, reading: Reading) -> None:
-        self._backoff = plan_backoff(reading, self._backoff)
+        previous = self._backoff
+        self._backoff = plan_backoff(reading, self._state, previous)
         self._disconnect(self._backoff.deferred)
+        self._set_compression()
         delay_s = int(reading.config[SYNC_DELAY])
         # Any other value is a manual change, which the config sync reports.
         if delay_s != self._backoff.delay_s and delay_s in (0, *SYNC_BACKOFF_S):
@@ -152,6 +158,18 @@ class MemoryGuard:
                 MemoryEvent.SYNC_DELAYED,
                 f"delaying the next full sync of the replica at {host} (user {user}): {failures} in a row have failed",
             )
+        for _, host in set(self._backoff.held) - set(previous.held):
+            self._events.warn(
+                MemoryEvent.SYNC_DELAYED,
+                f"delaying the full sync of the replica at {host} by up to a minute, until writes may wait for it",
+            )
+
+    def _set_compression(self) -> None:
+        """Turn `rdbcompression` off for a sync or back on after it, unless `config` sets that directive."""
+        skips = self._backoff.skips_compression
+        if skips != self._skips_compression and COMPRESSION not in read_directives(self._applied.live):
+            self._connection.open().execute(("CONFIG", "SET", COMPRESSION, "no" if skips else "yes"))
+        self._skips_compression = skips
 
     def _limit_fragmentation(self, reading: Reading) -> bool:
         """Adjust `maxmemory`, and return whether writes should wait for that."""

@@ -102,20 +102,23 @@ class Primary:
 
     Attributes:
         pause_calls: The number of `CLIENT PAUSE` commands that it has received from anyone.
+        writes: The number of changes to its data since it last saved an RDB file.
         is_standby: It replicates a source, so a pause delays no client.
     """
 
     pause_calls: int | None = None
+    writes: int | None = None
     is_standby: bool = False
     replicas: tuple[Replica, ...] = ()
 
     @classmethod
     def query(cls, link: ServerConnection) -> Primary:
         """Query the server. Raises OSError or MalformedReplyError."""
-        info, replicas = link.execute(("INFO", "replication", "commandstats"), _LIST_REPLICAS)
+        info, replicas = link.execute(("INFO", "persistence", "replication", "commandstats"), _LIST_REPLICAS)
         fields = info_fields(info)
         pause_calls = parse_subfields(fields.get("cmdstat_client|pause", "")).get("calls", "0")
-        return cls(int(pause_calls), _replicates_relay(fields), _parse_replicas(replicas))
+        writes = fields["rdb_changes_since_last_save"]
+        return cls(int(pause_calls), int(writes), _replicates_relay(fields), _parse_replicas(replicas))
 
 
 @dataclass(frozen=True)

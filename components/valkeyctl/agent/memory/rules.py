@@ -1,7 +1,7 @@
 """The decision of the memory guard: whether writes wait, or the work that needs the memory ends (ADR 0030). Pure.
 
-Writes wait for less than 2 s at a time, and for less than 10% of any minute. Only essential work gets a longer pause,
-and only while it advances fast enough to end within `MemoryBudget.longest_pause_s`.
+Writes wait for less than 2 s at a time, and for less than 10% of any minute. Only essential work gets longer pauses,
+of less than 20 s each, and only while it advances fast enough to end within `MemoryBudget.essential_pauses_s`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
 
 BRIEF_S = 1.5
 """The length of a brief pause. The rest of 2 s is for the latency of the agent, the server and the client."""
+LONG_S = 18.0
+"""The length of a long pause, with a margin to the 20 s within which writes resume after any single fault."""
 ALLOWANCE_S = 5.0
 """The total of a shard's brief pauses in `WINDOW_S`, with a similar margin."""
 SHORTEST_S = 0.01
@@ -25,6 +27,8 @@ BUFFER_PAUSE_SHARE, BUFFER_END_SHARE = 0.5, 0.8
 """The shares of its limit at which the buffer of a syncing replica delays writes, and at which it is urgent."""
 ESTIMATE_TOLERANCE = 1.25
 """The factor by which an estimate may exceed the time left in a long pause, so that noise does not waste it."""
+HOPELESS_S = 3 * ALLOWANCE_S
+"""The estimate above which other work gets no further pause. The estimate is too high for data that compresses."""
 OVERDUE_S = 600.0
 """Seconds by which a snapshot that `save` schedules may be late before it is essential."""
 
@@ -111,19 +115,18 @@ def decide(reading: Reading, state: State, *, is_fragmenting: bool = False) -> A
 
 def _pause_or_end(work: Work, reading: Reading, state: State) -> Action:
     is_standby = _is_standby(reading)
-    bound_s = reading.budget.longest_pause_s if work.is_essential or is_standby else ALLOWANCE_S
+    bound_s = reading.budget.essential_pauses_s if work.is_essential or is_standby else ALLOWANCE_S
     time_left_s = bound_s - state.paused_s
     if time_left_s < SHORTEST_S:
         return _give_up(work, EndReason.TIME_USED_UP)
-    long_pause = Pause(work.cause, min(time_left_s, RENEWED_S))
     if is_standby:
-        return long_pause
-    ends_in_time = _ends_within(time_left_s, work, reading, state)
+        return Pause(work.cause, min(time_left_s, RENEWED_S))
+    ends_in_time = _ends_within(time_left_s if work.is_essential else HOPELESS_S, work, reading, state)
     if ends_in_time is False:
         return _give_up(work, EndReason.TOO_SLOW)
     # Writes that have outrun the guard would do so again between two brief pauses, before any progress shows.
     if work.is_essential and (ends_in_time or state.was_outrun):
-        return long_pause
+        return _pause_for(work.cause, min(LONG_S - state.current_pause_s(reading.at), time_left_s, RENEWED_S))
     return _brief_pause(work.cause, reading, state)
 
 
@@ -135,7 +138,10 @@ def _brief_pause(cause: Cause, reading: Reading, state: State) -> Action:
     """Return a pause that expires in the server within both bounds, even if the agent fails."""
     if _is_standby(reading):
         return Pause(cause, BRIEF_S)
-    seconds = min(BRIEF_S - state.current_pause_s(reading.at), ALLOWANCE_S - state.paused_s)
+    return _pause_for(cause, min(BRIEF_S - state.current_pause_s(reading.at), ALLOWANCE_S - state.paused_s))
+
+
+def _pause_for(cause: Cause, seconds: float) -> Action:
     return Pause(cause, seconds) if seconds >= SHORTEST_S else Run()
 
 
@@ -149,12 +155,12 @@ def _ends_within(seconds: float, work: Work, reading: Reading, state: State) -> 
     reports_progress = is_saving or reading["aof_rewrite_in_progress"]
     if fork is None or not reports_progress:
         return None
-    has_waited_long = work.is_essential and state.current_pause_s(reading.at) > PROGRESS_S
+    has_waited_long = work.is_essential and fork.paused_s > PROGRESS_S
     tolerance = ESTIMATE_TOLERANCE if has_waited_long else 1.0
     if fork.remaining_s(reading) <= seconds * tolerance:
         return True
     is_new = reading.at - fork.started_at < PROGRESS_S
-    awaits_trial = work.is_essential and fork.paused_s < TRIAL_S and state.paused_s < ALLOWANCE_S - SHORTEST_S
+    awaits_trial = fork.paused_s < TRIAL_S and state.paused_s < ALLOWANCE_S - SHORTEST_S
     return None if is_new or awaits_trial else False
 
 

@@ -12,6 +12,8 @@ WINDOW_S = 60.0
 """Seconds for which a pause counts against the bounds after it has ended."""
 GAP_S = 0.2
 """Seconds for which writes must run to separate two pauses. The server may end a pause 0.1 s late."""
+GAP_WRITES = 500
+"""The writes that separate two pauses sooner. Clients that catch up would use up the reserve within `GAP_S`."""
 POLL_S = 1.5
 """The longest time between two readings of a responsive server, in seconds."""
 PROGRESS_S = 3.0
@@ -26,10 +28,28 @@ SOCKET_BYTES = 4 * MIB
 
 @dataclass(frozen=True)
 class Span:
-    """A period in which the shard's writes waited, in monotonic time."""
+    """A pause of the shard's writes, in monotonic time.
+
+    Attributes:
+        earlier_s: The length of the pauses that it closely follows. They count for as long as it does.
+        writes: The primary's count of writes at `end`, if it is known.
+        is_over: `GAP_WRITES` writes have run since then.
+    """
 
     start: float
     end: float
+    earlier_s: float = 0.0
+    writes: int | None = None
+    is_over: bool = False
+
+    @property
+    def total_s(self) -> float:
+        """Return the length of this pause and the earlier ones."""
+        return self.earlier_s + self.end - self.start
+
+    def is_prolonged_at(self, now: float) -> bool:
+        """Return whether a pause that starts at `now` would be a part of this one."""
+        return not self.is_over and now - self.end < GAP_S
 
 
 @dataclass(frozen=True)
@@ -98,11 +118,11 @@ class State:
     @property
     def paused_s(self) -> float:
         """Return the total length of `pauses`."""
-        return sum(span.end - span.start for span in self.pauses)
+        return sum(span.total_s for span in self.pauses)
 
     def current_pause_s(self, now: float) -> float:
         """Return the seconds since the start of the pause that another one would prolong, or 0 if there is none."""
-        if self.pauses and now - self.pauses[-1].end < GAP_S:
+        if self.pauses and self.pauses[-1].is_prolonged_at(now):
             return now - self.pauses[-1].start
         return 0.0
 
@@ -124,12 +144,26 @@ def _track_pauses(state: State, previous: Reading, reading: Reading) -> tuple[Sp
     pauses = [span for span in state.pauses if reading.at - span.end < WINDOW_S]
     calls = (previous.primary.pause_calls, reading.primary.pause_calls)
     was_renewed = None not in calls and calls[0] != calls[1]
-    if state.is_pausing or was_renewed:
-        start = max(previous.at, reading.at - POLL_S)
-        if pauses and (start - pauses[-1].end < GAP_S or pauses[-1].end == previous.at):
-            start = pauses.pop().start
-        pauses.append(Span(start, reading.at))
-    return tuple(pauses)
+    writes = reading.primary.writes
+    if not state.is_pausing and not was_renewed:
+        return tuple(_after_writes(span, writes) for span in pauses)
+
+    current = Span(max(previous.at, reading.at - POLL_S), reading.at, writes=writes)
+    if not pauses:
+        return (current,)
+    *older, last = pauses
+    if last.end == previous.at or last.is_prolonged_at(current.start):
+        return (*older, replace(last, end=current.end, writes=writes))
+    if current.start - last.end < POLL_S:
+        return (*older, replace(current, earlier_s=last.total_s))
+    return (*pauses, current)
+
+
+def _after_writes(span: Span, writes: int | None) -> Span:
+    """Mark a pause as over if enough writes have followed it. A server resumes all waiting clients at once."""
+    if writes is None or span.writes is None or writes - span.writes < GAP_WRITES:
+        return span
+    return replace(span, is_over=True)
 
 
 def _track_fork(state: State, previous: Reading, reading: Reading) -> Fork | None:
