@@ -34,6 +34,11 @@ def labeled_objects(kube: Kube, namespace: str) -> dict[str, Object]:
     }
 
 
+def without_status(item: Object) -> str:
+    """Return an object as JSON, without the status, which Velero does not restore, and the field list that names it."""
+    return json.dumps(item | {"status": None, "metadata": item["metadata"] | {"managedFields": None}})
+
+
 def test_secret_config_value_is_refused(stack: Stack) -> None:
     stack.merge(INSTANCE, containers=[{"name": "server", "env": [{"name": "LICENSE"}]}])
     path = f"valkey:instances.{INSTANCE}.containers[0].env[0].value"
@@ -76,8 +81,7 @@ def test_argo_cd_would_delete_nothing(stack: Stack, kube: Kube) -> None:
 def test_velero_would_skip_exactly_the_objects_with_a_pod_address(stack: Stack, kube: Kube) -> None:
     objects = labeled_objects(kube, stack.namespace)
     address = objects[f"pods/{INSTANCE}-s0-0"]["status"]["podIP"]
-    # Velero restores no status.
-    with_address = {name for name, item in objects.items() if address in json.dumps(item | {"status": None})}
+    with_address = {name for name, item in objects.items() if address in without_status(item)}
     labels = {name: item["metadata"]["labels"] for name, item in objects.items()}
     assert f"endpointslices/{INSTANCE}-rw" in with_address
     assert {name for name in objects if labels[name].get("velero.io/exclude-from-backup") == "true"} == with_address
