@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any, cast
 
 import pytest
 
@@ -57,7 +58,11 @@ def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: s
         replica.client() as client,
     ):
         primary = pods.pods[FIRST]
-        eventually(lambda: client.info()["master_link_status"] == "up", pods)
+
+        def is_in_sync() -> bool:
+            return cast("dict[str, Any]", client.info())["master_link_status"] == "up"
+
+        eventually(is_in_sync, pods)
         fill(pods, 100_000)
         link.bytes_per_s = 1_000_000
         with writing(pods, 6000, keys=100_000) as waits:
@@ -69,7 +74,7 @@ def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: s
         assert "reverted a manual change" not in primary.log()
         assert stats(pods, SECOND)["master_link_status"] == "up"
         link.bytes_per_s = 0
-        eventually(lambda: client.info()["master_link_status"] == "up", pods, TIMEOUT_S)
+        eventually(is_in_sync, pods, TIMEOUT_S)
 
 
 def test_slow_aof_rewrite_of_a_replica_backs_off_while_writes_continue(version: str) -> None:

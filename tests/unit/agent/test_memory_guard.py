@@ -174,6 +174,24 @@ def test_second_replica_is_judged_by_its_speed_while_writes_wait() -> None:
         assert decide(after, observe(replace(state, is_pausing=True), before, after)) == expected
 
 
+@pytest.mark.parametrize(
+    ("case", "missed_calls", "start", "pauses"),
+    [
+        ("a second replica", 70, 14, False),
+        ("a second replica", 70, 61, True),
+        ("a second replica", 2, 14, True),
+        ("the only replica", 70, 14, True),
+    ],
+)
+def test_new_member_counts_the_pauses_that_it_has_missed(
+    case: str, missed_calls: int, start: int, *, pauses: bool
+) -> None:
+    member = Forker((ESSENTIAL | OPTIONAL)[case], fork_s=4, start=start)
+    member.check(0, missed_calls)
+    assert (member.check(start, missed_calls) > 0) == pauses
+    assert (plan_backoff(member.last, member.state, Backoff()).delay_s == 0) == pauses
+
+
 def test_child_with_room_is_left_alone_also_after_a_resize() -> None:
     member = Forker(replace(REWRITE, usage=Usage(2 * LIMIT, 230 * MIB)), fork_s=12)
     assert (simulate(member), member.finished) == ((0, 0), True)

@@ -88,11 +88,12 @@ def _skips_compression(failures: list[int], *, was_held: bool) -> bool:
 
 
 def _awaits_allowance(reading: Reading, state: State, previous: Backoff) -> bool:
+    is_unknown = state.may_lack_pauses(reading.at)
     if previous.awaits_allowance:
-        return bool(state.pauses)
+        return is_unknown or bool(state.pauses)
     # The pauses of a switchover alone do not show that a sync needs any.
     is_memory_short = state.is_pausing or reading.is_near_limit
-    return is_memory_short and state.paused_s > ALLOWANCE_S / 2
+    return is_memory_short and (is_unknown or state.paused_s > ALLOWANCE_S / 2)
 
 
 def _space_retries(reading: Reading, syncing: list[Replica], previous: Backoff, *, min_delay_s: int) -> Backoff:

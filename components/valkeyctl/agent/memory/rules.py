@@ -115,8 +115,12 @@ def decide(reading: Reading, state: State, *, is_fragmenting: bool = False) -> A
 
 def _pause_or_end(work: Work, reading: Reading, state: State) -> Action:
     is_standby = _is_standby(reading)
-    bound_s = reading.budget.essential_pauses_s if work.is_essential or is_standby else ALLOWANCE_S
-    time_left_s = bound_s - state.paused_s
+    if work.is_essential or is_standby:
+        time_left_s = reading.budget.essential_pauses_s - state.paused_s
+    elif state.may_lack_pauses(reading.at):
+        time_left_s = 0.0
+    else:
+        time_left_s = ALLOWANCE_S - state.paused_s
     if time_left_s < SHORTEST_S:
         return _give_up(work, EndReason.TIME_USED_UP)
     if is_standby:

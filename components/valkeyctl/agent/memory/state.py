@@ -14,6 +14,8 @@ GAP_S = 0.2
 """Seconds for which writes must run to separate two pauses. The server may end a pause 0.1 s late."""
 GAP_WRITES = 500
 """The writes that separate two pauses sooner. Clients that catch up would use up the reserve within `GAP_S`."""
+MISSED_CALLS = 10
+"""The unobserved `CLIENT PAUSE` commands that indicate a guard's pause. A switchover sends fewer."""
 POLL_S = 1.5
 """The longest time between two readings of a responsive server, in seconds."""
 PROGRESS_S = 3.0
@@ -103,6 +105,8 @@ class State:
 
     Attributes:
         pauses: The pauses of the last `WINDOW_S` by any member of the shard, oldest first.
+        pause_calls: The last known value of `Primary.pause_calls`.
+        missed_at: The time at which this agent last found that it had missed pauses, as during its own full sync.
         fork: The running child, if there is one.
         forked_at: The last time at which the server had a child, or was sent the command to start one.
         is_pausing: The last action was a pause.
@@ -110,6 +114,8 @@ class State:
     """
 
     pauses: tuple[Span, ...] = ()
+    pause_calls: int | None = None
+    missed_at: float = -math.inf
     fork: Fork | None = None
     forked_at: float = -math.inf
     is_pausing: bool = False
@@ -119,6 +125,10 @@ class State:
     def paused_s(self) -> float:
         """Return the total length of `pauses`."""
         return sum(span.total_s for span in self.pauses)
+
+    def may_lack_pauses(self, now: float) -> bool:
+        """Return whether the last `WINDOW_S` may have had pauses that are not in `pauses`."""
+        return now - self.missed_at < WINDOW_S
 
     def current_pause_s(self, now: float) -> float:
         """Return the seconds since the start of the pause that another one would prolong, or 0 if there is none."""
@@ -131,12 +141,22 @@ def observe(state: State, previous: Reading, reading: Reading) -> State:
     """Return the state after `reading`, which follows `previous`."""
     has_finished = state.fork is not None and state.fork.pid not in (reading.usage.child, reading.usage.ended_child)
     return replace(
-        state,
+        _track_missed_pauses(state, previous, reading),
         pauses=_track_pauses(state, previous, reading),
         fork=_track_fork(state, previous, reading),
         forked_at=reading.at if reading.usage.child else state.forked_at,
         was_outrun=state.was_outrun and not has_finished,
     )
+
+
+def _track_missed_pauses(state: State, previous: Reading, reading: Reading) -> State:
+    calls = reading.primary.pause_calls
+    if calls is None:
+        return state
+    was_observing = state.pause_calls is not None and previous.primary.pause_calls is not None
+    if was_observing or calls - (state.pause_calls or 0) < MISSED_CALLS:
+        return replace(state, pause_calls=calls)
+    return replace(state, pause_calls=calls, missed_at=reading.at)
 
 
 def _track_pauses(state: State, previous: Reading, reading: Reading) -> tuple[Span, ...]:
