@@ -43,7 +43,7 @@ from .pod.code import (
 from .pod.customize import customize
 from .pod.exporter import sentinel_exporter
 from .pod.scheduling import scheduling_fields
-from .pod.template import base_container, base_pod_spec, from_field, network_variables, probe
+from .pod.template import base_container, base_pod_spec, exec_liveness_probe, from_field, network_variables, probe
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import (
@@ -203,7 +203,7 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
         "ports": [{"name": SENTINEL, "container_port": SENTINEL_PORT, "protocol": "TCP"}],
         "startup_probe": probe(check, period_s=1, failures=60),
         "readiness_probe": probe(check, period_s=5, failures=2),
-        "liveness_probe": probe(check, period_s=10, failures=3),
+        "liveness_probe": exec_liveness_probe(check),
         "lifecycle": {"pre_stop": {"exec_": {"command": ["sleep", str(LINGER_S)]}}},
         "volume_mounts": [
             SCRIPT_MOUNT,

@@ -120,7 +120,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: d2c76e0ace7f9ee7+bf4292d3adb1ec1b
+        valkeyctl/revision: 098197073fe9f473+48f1737467b882c7
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -198,7 +198,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379
@@ -581,7 +581,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: d2c76e0ace7f9ee7+bf4292d3adb1ec1b
+        valkeyctl/revision: 098197073fe9f473+48f1737467b882c7
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -659,7 +659,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379

@@ -430,7 +430,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 06a9a05f92c6f3fd+7355f0f508fd71c9
+        valkeyctl/revision: 5649e9c4eba2b4cf+1dc42d4e5f7481c8
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -507,7 +507,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379

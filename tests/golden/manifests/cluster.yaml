@@ -385,7 +385,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 17df3ea86adf76a1+8db1922868068c84
+        valkeyctl/revision: 2189659930d46f05+a69e3091d86ba972
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -462,7 +462,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379
@@ -841,7 +841,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 17df3ea86adf76a1+8db1922868068c84
+        valkeyctl/revision: 2189659930d46f05+a69e3091d86ba972
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -918,7 +918,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379
@@ -1297,7 +1297,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 17df3ea86adf76a1+8db1922868068c84
+        valkeyctl/revision: 2189659930d46f05+a69e3091d86ba972
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1374,7 +1374,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379

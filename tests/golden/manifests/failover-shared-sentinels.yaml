@@ -1001,7 +1001,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 14a80acf24a8e3e7+f76f0a8370d56b5f
+        valkeyctl/revision: 9d8c2df3d395b1f2+126a7d16b8255140
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1084,7 +1084,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379
@@ -1488,7 +1488,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 92d574e18b40e8da+f2b0b6848c719f9f
+        valkeyctl/revision: 1e26b70b3afc3a1e+86f09dec595ee7e9
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1571,7 +1571,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379
@@ -1971,7 +1971,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 1a84bbcc6580b2a3
+        valkeyctl/revision: 87b583ac18ff7aef
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders
@@ -2037,8 +2037,8 @@ spec:
             - sh
             - /etc/valkey/sentinel_probe.sh
           failureThreshold: 3
-          periodSeconds: 10
-          timeoutSeconds: 5
+          periodSeconds: 20
+          timeoutSeconds: 15
         name: sentinel
         ports:
         - containerPort: 26379

@@ -811,7 +811,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 8b1318a60d37ba91+4a439ed34b5d8703
+        valkeyctl/revision: 508ab1d1b63de705+f5267d9f3f0a8f40
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -894,7 +894,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379
@@ -1294,7 +1294,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: b279f69ad5ee93e2
+        valkeyctl/revision: 73e5469b3d714065
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: carts
@@ -1360,8 +1360,8 @@ spec:
             - sh
             - /etc/valkey/sentinel_probe.sh
           failureThreshold: 3
-          periodSeconds: 10
-          timeoutSeconds: 5
+          periodSeconds: 20
+          timeoutSeconds: 15
         name: sentinel
         ports:
         - containerPort: 26379

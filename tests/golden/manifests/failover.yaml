@@ -1662,7 +1662,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 06769be99be699f7+248a351dd1123157
+        valkeyctl/revision: a613afd964607a89+bf9d50a6baf39556
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1749,7 +1749,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379
@@ -2192,7 +2192,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 160b210895711413
+        valkeyctl/revision: 9e964fd9c7c35585
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2262,8 +2262,8 @@ spec:
             - sh
             - /etc/valkey/sentinel_probe.sh
           failureThreshold: 3
-          periodSeconds: 10
-          timeoutSeconds: 5
+          periodSeconds: 20
+          timeoutSeconds: 15
         name: sentinel
         ports:
         - containerPort: 26379

@@ -802,7 +802,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 970d6e19a9d7a947+841fa210b7003473
+        valkeyctl/revision: df87a9422297b523+900ff585deab170d
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -883,7 +883,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379

@@ -1042,7 +1042,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: ba07b3d69edcfdd3+192cf5fbcb7ccea4
+        valkeyctl/revision: bfa78c2b01f26095+4245276059d74c44
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1123,7 +1123,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379

@@ -903,7 +903,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 9fb90fe02a103ea6+af1abbac91da9d2f
+        valkeyctl/revision: 9061de9166eacd62+41c41525c9b401eb
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -984,7 +984,7 @@ spec:
             - live
           failureThreshold: 3
           periodSeconds: 20
-          timeoutSeconds: 5
+          timeoutSeconds: 15
         name: server
         ports:
         - containerPort: 6379

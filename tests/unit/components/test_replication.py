@@ -34,6 +34,13 @@ def test_preview_has_same_inputs_as_update(component: Any) -> None:
         assert stack[one.label].inputs == one.inputs
 
 
+def test_liveness_probes_allow_for_the_slow_start_of_a_command_on_a_saturated_node() -> None:
+    stack = declare("failover")
+    for workload in ("sessions-s0", "sessions-sentinel"):
+        probe = stack.template(workload)["spec"]["containers"][0]["livenessProbe"]
+        assert 15 <= probe["timeoutSeconds"] < probe["periodSeconds"]
+
+
 def test_sentinels_are_created_in_dependency_order() -> None:
     stack, workload = declare("failover", timeout_s=1800), "StatefulSet sessions-sentinel"
     # Servers and Sentinels start in parallel; `PrimaryAssignment` waits for both.

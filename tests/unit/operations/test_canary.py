@@ -23,7 +23,8 @@ pytestmark = pytest.mark.parametrize("step", [Replace((OLD.member,)), SwitchPrim
 def pod(*, ready_s: int = 100, agent_s: int = 100, ready: bool = True, period_s: int = 20, restarts: int = 0) -> Any:
     ready_at, started_at = ((datetime.now(UTC) - timedelta(seconds=age)).isoformat() for age in (ready_s, agent_s))
     agent = {"name": "agent", "restartCount": restarts, "state": {"running": {"startedAt": started_at}}}
-    server = {"name": "server", "livenessProbe": {"periodSeconds": period_s, "failureThreshold": 3}}
+    probe = {"periodSeconds": period_s, "failureThreshold": 3, "timeoutSeconds": 15}
+    server = {"name": "server", "livenessProbe": probe}
     condition = {"type": "Ready", "status": str(ready), "lastTransitionTime": ready_at}
     return {
         "metadata": {"name": NEW.pod, "uid": NEW.uid},
@@ -36,7 +37,7 @@ def observing(*states: Any) -> Canary:
     return Canary(Mock(pods=Mock(side_effect=[[state] for state in states])), Deadline(0, 30))
 
 
-@pytest.mark.parametrize("unproven", [{"ready_s": 61}, {"agent_s": 5}, {"ready": False}, {"period_s": 60}])
+@pytest.mark.parametrize("unproven", [{"ready_s": 76}, {"agent_s": 5}, {"ready": False}, {"period_s": 60}])
 def test_the_rollout_waits_until_a_liveness_probe_would_have_failed(step: RolloutStep, unproven: Any) -> None:
     canary = observing(pod(**unproven), pod())
     assert NEW.pod in canary.pending(step, [OLD, NEW])

@@ -128,6 +128,15 @@ def probe(action: ProbeArgsDict, *, period_s: int, failures: int) -> ProbeArgsDi
     return {**action, "period_seconds": period_s, "timeout_seconds": 5, "failure_threshold": failures}
 
 
+def exec_liveness_probe(action: ProbeArgsDict) -> ProbeArgsDict:
+    """Return a probe that runs the command in `action`, and restarts a hung process after about a minute.
+
+    An exec probe costs more than everything else in an idle Pod, so it runs rarely. Its timeout includes the start of
+    the command, which can take over 5 s on a saturated node while the process itself replies promptly.
+    """
+    return {**probe(action, period_s=20, failures=3), "timeout_seconds": 15}
+
+
 def from_field(name: str, path: str) -> EnvVarArgsDict:
     """Return an environment variable whose value is the Pod field at `path`, through the downward API."""
     return {"name": name, "value_from": {"field_ref": {"api_version": "v1", "field_path": path}}}
@@ -377,11 +386,8 @@ def _server_container(pod: ServerPod) -> ContainerArgsDict:
         # second, so that a small one is not delayed.
         "startup_probe": probe(_agent_get("/started"), period_s=1, failures=3600),
         "readiness_probe": probe(_agent_get("/ready"), period_s=2, failures=2),
-        # Probe the server directly, so that an agent failure does not restart a healthy server. An exec probe costs
-        # more than everything else in an idle Pod, so it runs rarely. A hung server is restarted after a minute.
-        "liveness_probe": probe(
-            {"exec_": {"command": ["sh", f"{SCRIPT_DIR}/probe.sh", "live"]}}, period_s=20, failures=3
-        ),
+        # Probe the server directly, so that an agent failure does not restart a healthy server.
+        "liveness_probe": exec_liveness_probe({"exec_": {"command": ["sh", f"{SCRIPT_DIR}/probe.sh", "live"]}}),
         "lifecycle": _lifecycle(),
         "volume_mounts": [
             SCRIPT_MOUNT,

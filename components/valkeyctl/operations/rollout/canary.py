@@ -22,8 +22,8 @@ from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.operations.rollout.model import Replace, RolloutStep, SwitchPrimaries
 from valkeyctl.operations.session import ClusterSession
 
-#: Seconds for the last liveness probe to time out, for the container to stop, and for the kubelet to report that.
-_MARGIN_S = 15
+#: Seconds for the container to stop after its last liveness probe, and for the kubelet to report that.
+_MARGIN_S = 10
 #: The wait takes over a minute, so it polls less often than the rest of a rollout.
 CANARY_POLL_S = 1.0
 _REVERT = "To revert, run `pulumi up` with the previous release."
@@ -125,10 +125,12 @@ def _required_s(pod: Object) -> int:
     """Return the seconds within which a liveness probe that always fails has visibly restarted its container."""
     containers = _core(pod["spec"], "initContainers", "containers")
     probes = [container["livenessProbe"] for container in containers if "livenessProbe" in container]
-    return _MARGIN_S + max(
-        (probe.get("initialDelaySeconds", 0) + probe["periodSeconds"] * probe["failureThreshold"] for probe in probes),
-        default=0,
-    )
+    return _MARGIN_S + max(map(_time_to_fail_s, probes), default=0)
+
+
+def _time_to_fail_s(probe: Object) -> int:
+    last_start_s = probe.get("initialDelaySeconds", 0) + probe["periodSeconds"] * probe["failureThreshold"]
+    return last_start_s + probe["timeoutSeconds"]
 
 
 def _core(parent: Object, *lists: str) -> list[Object]:
