@@ -21,7 +21,7 @@ from valkeyctl.operations.session import read_published_state
 def prefetch_for_checks(change: Change) -> None:
     """Send the reads of the checks together. Raises what `Change.found` raises."""
     new = change.new
-    reads = [*_pod_reads(new), *_shared_reads(new), new.read_status, partial(orphans_of, new)]
+    reads = [*_shared_reads(new), new.read_status, partial(orphans_of, new)]
     if new.is_replication_group:
         reads.append(partial(new.api.find, OPENSHIFT_API))
     with prefetching(*reads):
@@ -32,22 +32,14 @@ def prefetch_for_preview(new: PreflightInputs) -> None:
     """Send the reads of the preview together. Never raises KubeError."""
     with suppress(KubeError):
         new.api.load_credentials()
-        reads = [*_shared_reads(new), new.discovery.workloads]
-        if new.claims:
-            reads += _pod_reads(new)
-        with prefetching(*reads):
+        with prefetching(*_shared_reads(new), new.discovery.workloads):
             new.read_status()
 
 
 def _shared_reads(new: PreflightInputs) -> list[Callable[[], object]]:
-    reads: list[Callable[[], object]] = [partial(read_published_state, new.api, new)]
+    reads: list[Callable[[], object]] = [new.discovery.pods, partial(read_published_state, new.api, new)]
     if new.claims:
         reads.append(new.discovery.terminating_claims)
-    return reads
-
-
-def _pod_reads(new: PreflightInputs) -> list[Callable[[], object]]:
-    reads: list[Callable[[], object]] = [new.discovery.pods]
     if new.sentinels is not None:
         reads.append(SentinelDiscovery(new.api, new.namespace, new.sentinels.set_name).pods)
     return reads
