@@ -5,9 +5,8 @@ See https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/. A 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from valkeyctl.kube.api.objects import Object, condition_of
+from valkeyctl.kube.pods.selectors import holds
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 
@@ -32,8 +31,8 @@ def is_selected(node: Object, selector: Object | None) -> bool:
     labels = node["metadata"].get("labels", {})
     fields = {"metadata.name": node["metadata"]["name"]}
     for term in selector["nodeSelectorTerms"]:
-        results = [_satisfies(labels, requirement) for requirement in term.get("matchExpressions", ())]
-        results += [_satisfies(fields, requirement) for requirement in term.get("matchFields", ())]
+        results = [holds(requirement, labels) for requirement in term.get("matchExpressions", ())]
+        results += [holds(requirement, fields) for requirement in term.get("matchFields", ())]
         if results and all(results):
             return True
     return False
@@ -50,10 +49,3 @@ def _tolerates(toleration: Object, taint: Object) -> bool:
     is_for_taint = all(toleration.get(name, taint[name]) == taint[name] for name in ("key", "effect"))
     accepts_value = toleration.get("operator") == "Exists" or toleration.get("value") == taint.get("value")
     return is_for_taint and accepts_value
-
-
-def _satisfies(values: Mapping[str, str], requirement: Object) -> bool:
-    exists = requirement["key"] in values
-    is_listed = values.get(requirement["key"]) in requirement.get("values", ())
-    results = {"In": is_listed, "NotIn": not is_listed, "Exists": exists, "DoesNotExist": not exists}
-    return results.get(requirement["operator"], False)
