@@ -140,8 +140,8 @@ def test_rollout_interrupted_after_each_step_completes(
 ) -> None:
     record_steps = ProgressReporter.record_steps
 
-    def record_and_interrupt(reporter: ProgressReporter, steps: Sequence[CompletedStep]) -> None:
-        record_steps(reporter, steps)
+    def record_and_interrupt(reporter: ProgressReporter, steps: Sequence[CompletedStep], **options: bool) -> None:
+        record_steps(reporter, steps, **options)
         if any("replaced Pod" in step.message or "switch over" in step.message for step in steps):
             raise ReconcileInterruptedError("pulumi is gone")
 
