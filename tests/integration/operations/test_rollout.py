@@ -69,6 +69,7 @@ def test_rollout_replaces_pods_in_order_without_losing_writes(
     assert writer.acknowledged
     output = capsys.readouterr().err
     assert "5 of 6 Pods updated" in output
+    assert "0 of 6 Pods updated" not in output
     assert PASSWORD not in output
     assert {path for method, path in env.fake.seen if method == "DELETE" and "/pods/" in path} == set(), (
         "Pods are evicted, not deleted"

@@ -365,8 +365,7 @@ class ProgressReporter:
         self.record_health(health)
         shards = self.status.desired.shards if self.status.desired else 0
         self.write(replace(self.status, formed=True, finished=True, shards=shards))
-        details = f"Valkey {health.server_version}; {pluralize(len(self.status.applied_steps), 'step')}"
-        self.recorder.phase(str(health.phase), f"{summary} ({details})", warning=False)
+        self.recorder.phase(str(health.phase), f"{summary} (Valkey {health.server_version})", warning=False)
         self.engine.info(f"{health.phase}: {summary}")
 
     def fail(self, error: ValkeyctlError, phase: Phase, pods: Sequence[PodState], risk: str = "") -> ValkeyctlError:

@@ -172,8 +172,9 @@ class PodReplacer:
 
     @property
     def progress_prefix(self) -> str:
-        """Return a prefix for progress lines that counts the replaced Pods, or "" if there is no rollout."""
-        return f"{self._total - len(self.outdated)} of {pluralize(self._total, 'Pod')} updated; " if self._total else ""
+        """Return a prefix for progress lines that counts the replaced Pods, or "" if none has been replaced."""
+        replaced = self._total - len(self.outdated)
+        return f"{replaced} of {pluralize(self._total, 'Pod')} updated; " if replaced > 0 else ""
 
     def refresh(self, *, if_older_than_s: float = 0.0) -> None:
         """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.
