@@ -18,6 +18,7 @@ from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.server.client import connect_authenticated
+from valkeyctl.agent.shutdown.redirects import AGE_RESOLUTION_S
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 
@@ -66,6 +67,7 @@ def test_former_primary_redirects_clients_before_it_stops(version: str) -> None:
         for name, command in FIRST_COMMANDS.items():
             link = connect_authenticated(pods.pods[PRIMARY].address, PORT, (PASSWORD,), TIMEOUT_S, user=DEFAULT)
             connections.enter_context(link).execute(("CLIENT", "SETNAME", name), command)
+        time.sleep(3 * AGE_RESOLUTION_S)  # Only a connection that certainly precedes the hook is closed.
         hook = pool.submit(run_prestop_hook, pods.pods[PRIMARY], int(TIMEOUT_S))
         with pods.client(PRIMARY) as client:
             while not hook.done():

@@ -174,7 +174,7 @@ class LastCopyGuard:
             if (redirects := count_redirects(self._local)) <= previous:
                 break
             if previous and not has_closed_clients:
-                closed = pluralize(close_minimal_clients(self._local), "connection")
+                closed = pluralize(close_minimal_clients(self._local, self._elapsed_s), "connection")
                 self._log.info(SOURCE, f"delaying shutdown: clients still get MOVED; closed {closed} without lib-name")
                 has_closed_clients = True
                 redirects = count_redirects(self._local)

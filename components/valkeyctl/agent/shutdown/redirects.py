@@ -8,6 +8,9 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.dataplane.info import parse_client_list, redirect_count
 
+AGE_RESOLUTION_S = 1
+"""The most by which `age` in `CLIENT LIST`, a difference of whole seconds, exceeds a connection's true age."""
+
 
 def count_redirects(local: LocalMember) -> int:
     """Return the number of `MOVED` replies that the local server has sent, or 0 if it does not respond."""
@@ -28,15 +31,19 @@ def is_minimal_client(client: Mapping[str, str]) -> bool:
     return not (client.get("lib-name") or is_system_user or reads_from_replica)
 
 
-def close_minimal_clients(local: LocalMember) -> int:
-    """Disconnect the minimal clients, so that they discard their slot map. Return their number. Never raises."""
+def close_minimal_clients(local: LocalMember, hook_age_s: float) -> int:
+    """Disconnect the minimal clients, so that they discard their slot map. Return their number. Never raises.
+
+    A connection from the last `hook_age_s` seconds stays open, because it may replace one that the switchover closed.
+    """
+    min_age_s = hook_age_s + AGE_RESOLUTION_S
     try:
         with local.connect() as link:
             listed = link.execute(("CLIENT", "LIST", "TYPE", "normal"))[0]
             if not isinstance(listed, bytes):
                 return 0
             clients = filter(is_minimal_client, parse_client_list(listed))
-            kills = [("CLIENT", "KILL", "ID", client["id"]) for client in clients]
+            kills = [("CLIENT", "KILL", "ID", client["id"]) for client in clients if int(client["age"]) >= min_age_s]
             return link.execute(*kills).count(1) if kills else 0
     except (OSError, MalformedReplyError):
         return 0
