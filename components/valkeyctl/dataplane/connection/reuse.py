@@ -14,7 +14,7 @@ from valkeyctl.dataplane.model import Endpoint, Member
 
 
 @dataclass(frozen=True)
-class _Kept:
+class _IdleConnection:
     """An idle connection, and the timeout with which it was opened."""
 
     client: Client
@@ -29,7 +29,7 @@ class ReusingDialer:
 
     def __init__(self, dialer: Dialer) -> None:
         self._dialer = dialer
-        self._kept: dict[Member, _Kept] = {}
+        self._kept: dict[Member, _IdleConnection] = {}
         self._lock = threading.Lock()
 
     @property
@@ -52,7 +52,7 @@ class ReusingDialer:
         """Take over an idle connection that was opened with `timeout_s`, in place of the member's previous one."""
         with self._lock:
             previous = self._kept.get(client.endpoint.member)
-            self._kept[client.endpoint.member] = _Kept(client, timeout_s)
+            self._kept[client.endpoint.member] = _IdleConnection(client, timeout_s)
         if previous is not None:
             previous.client.close()
 
