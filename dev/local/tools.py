@@ -99,6 +99,7 @@ def _find_host_tools() -> dict[str, Path]:
             found[requirement.program] = path
     if servers := host_tools.find_all(host_tools.KUBERNETES):  # All from the same minor version, or none.
         found |= servers
+    found |= host_tools.selected_kubernetes()
     if path := host_tools.find(host_tools.KUBECTL):
         found[host_tools.KUBECTL.program] = path
     if path := plugin.installed():

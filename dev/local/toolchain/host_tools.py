@@ -9,10 +9,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from ..errors import BuildError
 from ..paths import cache_dir
 from .recipes import KUBERNETES_VERSION
 
 Version = tuple[int, ...]
+KUBERNETES_VARIABLE = "LOCAL_KUBERNETES_BIN"
 _PROBE_TIMEOUT_S = 20
 _KUBE_MINOR = int(KUBERNETES_VERSION.split(".")[1])
 
@@ -66,6 +68,25 @@ def find_all(requirements: Iterable[ToolRequirement]) -> dict[str, Path] | None:
         if path is None:
             return None
         found[requirement.program] = path
+    return found
+
+
+def selected_kubernetes() -> dict[str, Path]:
+    """Return the Kubernetes components in the directory that `LOCAL_KUBERNETES_BIN` names, whatever their version.
+
+    Raises BuildError if it has none, because the tests would then run on the default version unnoticed.
+    """
+    folder = os.environ.get(KUBERNETES_VARIABLE)
+    if not folder:
+        return {}
+    paths = [Path(folder).absolute() / requirement.program for requirement in KUBERNETES]
+    found = {path.name: path for path in paths if os.access(path, os.X_OK)}
+    if not found:
+        raise BuildError(
+            f"cannot use {KUBERNETES_VARIABLE}",
+            cause=f"{folder} contains no Kubernetes component, such as kube-apiserver",
+            fix="correct or unset the variable",
+        )
     return found
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from dev.local import stack, tools
+from dev.local.errors import BuildError
 from dev.local.progress import Progress
 from dev.local.toolchain import build, recipes
 
@@ -15,7 +16,7 @@ def host_bin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder = tmp_path / "machine"
     folder.mkdir()
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
-    for variable in ("PULUMI_HOME", "XDG_STATE_HOME"):
+    for variable in ("PULUMI_HOME", "XDG_STATE_HOME", "LOCAL_KUBERNETES_BIN"):
         monkeypatch.delenv(variable, raising=False)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     # The system directories may contain kubectl, so expose only sh.
@@ -69,6 +70,18 @@ def test_ensure_combines_host_tools_and_built_tools(host_bin: Path) -> None:
     names = {path.name for path in found.bin.iterdir()}
     assert "pulumi-resource-kubernetes" not in names
     assert {"pulumi-language-python", "pulumi-language-python-exec", "pulumi-resource-pulumi-python"} <= names
+
+
+def test_control_plane_of_another_version_can_be_selected(host_bin: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for recipe in recipes.TOOLS_TO_RUN:
+        fake_build(recipe)
+    monkeypatch.setenv("LOCAL_KUBERNETES_BIN", str(host_bin))
+    with pytest.raises(BuildError, match="LOCAL_KUBERNETES_BIN"):
+        tools.ensure(Progress())
+
+    api_server = program(host_bin, "kube-apiserver", "Kubernetes v1.37.3")
+    found = tools.ensure(Progress())
+    assert (found.kube_apiserver, found.kubelet) == (api_server, found.bin / "kubelet")
 
 
 @pytest.mark.usefixtures("host_bin")
