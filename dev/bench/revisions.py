@@ -45,7 +45,7 @@ CHANGES: dict[str, dict[str, Any]] = {
 }
 QUICK_UPDATES = (NO_OP, SWITCHOVER)
 #: The number of successive Pod starts for which a command waits. Each has an allowance of its own.
-POD_STARTS = {"create": 1, "scale-out": 1, "rollout": SHARDS * (REPLICAS + 1)}
+POD_STARTS = {"create": 1, "scale-out": 1, "rollout": 4}
 ROLLOUT, DELETION, SILENCE = "rollout", "delete a primary's Pod", "write gap of a silent Pod"
 #: The targets of `--disruptions`. The ratios refer to release 0.3.0.
 MAX_RATIOS = {ROLLOUT: 1 / 2, DELETION: 1 / 3}
