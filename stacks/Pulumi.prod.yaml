@@ -8,8 +8,8 @@
 # 3. Replace the image digests. They are placeholders that cannot be pulled.
 #      docker buildx imagetools inspect valkey/valkey:9.1.5 --format '{{.Manifest.Digest}}'
 #      docker buildx imagetools inspect python:3.13.9-slim --format '{{.Manifest.Digest}}'
-#      docker buildx imagetools inspect oliver006/redis_exporter:v1.86.0 --format '{{.Manifest.Digest}}'
-#      docker buildx imagetools inspect rclone/rclone:1.73.3 --format '{{.Manifest.Digest}}'
+#      docker buildx imagetools inspect oliver006/redis_exporter:v1.99.0 --format '{{.Manifest.Digest}}'
+#      docker buildx imagetools inspect rclone/rclone:1.76.1 --format '{{.Manifest.Digest}}'
 # 4. Create a TLS Secret for each instance, or let cert-manager do it with `issuerRef`; see docs/how-to/enable-tls.md.
 # 5. List the namespaces or Pods of your applications under `networking.policy.clients`.
 # 6. Set the bucket for `backup`, and create the Secret with its access key; see docs/how-to/back-up.md.
@@ -45,7 +45,7 @@ config:
       image: "python:3.13.9-slim@sha256:0000000000000000000000000000000000000000000000000000000000000000"
       log: json
     exporter:
-      image: "oliver006/redis_exporter:v1.86.0@sha256:0000000000000000000000000000000000000000000000000000000000000000"
+      image: "oliver006/redis_exporter:v1.99.0@sha256:0000000000000000000000000000000000000000000000000000000000000000"
     # Each instance is stored under <namespace>/<instance> in the bucket.
     backup:
       schedule: "0 3 * * *"
@@ -53,7 +53,7 @@ config:
       verify: {schedule: "0 5 * * 0"}
       destination:
         s3: {bucket: my-valkey-backups, region: eu-west-1, credentialsSecret: {name: backup-credentials}}
-      rcloneImage: "rclone/rclone:1.73.3@sha256:0000000000000000000000000000000000000000000000000000000000000000"
+      rcloneImage: "rclone/rclone:1.76.1@sha256:0000000000000000000000000000000000000000000000000000000000000000"
     # With the Prometheus Operator, add `monitoring`; see docs/how-to/monitor.md.
   valkey:instances:
     sessions:

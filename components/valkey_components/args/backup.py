@@ -35,7 +35,7 @@ from .validation import (
     raise_problems,
 )
 
-RCLONE_IMAGE = "rclone/rclone:1.73.3"
+RCLONE_IMAGE = "rclone/rclone:1.76.1"
 #: Wider than the rules of Amazon S3, because other servers allow more.
 BUCKET = r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]"
 MAX_BACKUPS = 1000

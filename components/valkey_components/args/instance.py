@@ -67,7 +67,7 @@ ONE_REPLICA_RISK = "With 1 and no `persistence`, a crash during a node drain can
 
 #: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
 AGENT_IMAGE = "python:3.13-slim"
-EXPORTER_IMAGE = "oliver006/redis_exporter:v1.86.0"
+EXPORTER_IMAGE = "oliver006/redis_exporter:v1.99.0"
 _PASSWORD_FLAG = re.compile(r"--?(redis\.password|basic-auth-password)(=|$)")
 
 

@@ -105,7 +105,7 @@ class Recipe:
     ask_version: tuple[str, ...] = ()
     """Command that prints the installed version when run in the image. If empty, `tag` is used as the version."""
     stands_for_tag: bool = False
-    """Whether to apply `tag` even if the image contains a different patch release."""
+    """Whether to apply `tag` even if the image contains a different release."""
     tags: tuple[str, ...] = field(default=("{version}",))
     """Tag templates, with the placeholders {version} (9.1.2) and {minor} (9.1)."""
 
@@ -201,7 +201,7 @@ ALL = (
     Recipe(
         name="redis-exporter",
         repository="docker.io/oliver006/redis_exporter",
-        tag="v1.86.0",
+        tag="v1.99.0",
         # The public image has only a static program and CA certificates. Debian's program needs the C library.
         source=Debian(
             "forky",
@@ -211,17 +211,19 @@ ALL = (
         config=Config(entrypoint=("/redis_exporter",), ports=("9121/tcp",), user="59000:59000"),
         files=(File("redis_exporter", target="/usr/bin/prometheus-redis-exporter"),),
         ask_version=("prometheus-redis-exporter", "--version"),
-        tags=("v{version}",),
+        tags=("v{version}", "v1.86.0"),  # The upgrade tests deploy the previous release, with its default.
         stands_for_tag=True,
     ),
     Recipe(
         name="rclone",
         repository="docker.io/rclone/rclone",
-        tag=rclone.VERSION,
+        tag="1.76.1",
         # The public image is Alpine Linux, whose shell and utilities are BusyBox.
         source=Rclone(Debian("trixie", ("base-files", "busybox"), ("/usr/bin/busybox", "--install", "-s", "/usr/bin"))),
         config=Config(entrypoint=("rclone",), environment=(_SYSTEM_PATH, "XDG_CONFIG_HOME=/config"), folder="/data"),
         files=(*_users(), File("data", mode=0o755, folder=True)),
+        tags=(rclone.VERSION,),
+        stands_for_tag=True,
     ),
     Recipe(
         name="pause",

@@ -15,6 +15,7 @@ from ..progress import Progress
 from . import conda, golang
 
 VERSION = "1.73.3"
+"""The latest release on conda-forge. The default `rcloneImage` is newer."""
 _PACKAGE = f"rclone=={VERSION}[sha256=62d4238a154f04d6c925a80912dc4c7622e7366c8395f6ed819466c99c778dd1]"
 _BUILD_TIMEOUT_S = 1800
 

@@ -120,7 +120,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 098197073fe9f473+48f1737467b882c7
+        valkeyctl/revision: a33fcdfe337a8676+8811f5fc8d9159c0
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -251,6 +251,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -262,7 +264,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: cache-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
@@ -581,7 +583,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 098197073fe9f473+48f1737467b882c7
+        valkeyctl/revision: a33fcdfe337a8676+8811f5fc8d9159c0
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -712,6 +714,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -723,7 +727,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: cache-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

@@ -430,7 +430,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 5649e9c4eba2b4cf+1dc42d4e5f7481c8
+        valkeyctl/revision: 14d2bbc4daa5b26d+8ead23deeec3396f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -560,6 +560,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -571,7 +573,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: archive-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

@@ -315,7 +315,7 @@ spec:
             - cp
             - /usr/local/bin/rclone
             - /opt/rclone
-            image: registry.example.com/docker-hub/rclone/rclone:1.73.3
+            image: registry.example.com/docker-hub/rclone/rclone:1.76.1
             imagePullPolicy: IfNotPresent
             name: rclone
             resources:
@@ -593,7 +593,7 @@ spec:
             - cp
             - /usr/local/bin/rclone
             - /opt/rclone
-            image: registry.example.com/docker-hub/rclone/rclone:1.73.3
+            image: registry.example.com/docker-hub/rclone/rclone:1.76.1
             imagePullPolicy: IfNotPresent
             name: rclone
             resources:
@@ -1264,7 +1264,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: efeadc47357c98af+4ea2b2531f6058b7
+        valkeyctl/revision: bce16bc88f3dadf0+d7a28f3b06cae4b7
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1399,6 +1399,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -1416,7 +1418,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: catalog-system
-        image: registry.example.com/docker-hub/oliver006/redis_exporter:v1.86.0
+        image: registry.example.com/docker-hub/oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

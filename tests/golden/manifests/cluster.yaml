@@ -385,7 +385,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 2189659930d46f05+a69e3091d86ba972
+        valkeyctl/revision: 4abefd398963ae85+b0976061386ec0c7
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -515,6 +515,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -526,7 +528,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: sessions-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
@@ -841,7 +843,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 2189659930d46f05+a69e3091d86ba972
+        valkeyctl/revision: 4abefd398963ae85+b0976061386ec0c7
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -971,6 +973,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -982,7 +986,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: sessions-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
@@ -1297,7 +1301,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 2189659930d46f05+a69e3091d86ba972
+        valkeyctl/revision: 4abefd398963ae85+b0976061386ec0c7
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1427,6 +1431,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -1438,7 +1444,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: sessions-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

@@ -811,7 +811,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 508ab1d1b63de705+f5267d9f3f0a8f40
+        valkeyctl/revision: 1a1bf349d5bdfef0+33e2a65ca58bc050
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -951,6 +951,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -962,7 +964,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: carts-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
@@ -1294,7 +1296,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 73e5469b3d714065
+        valkeyctl/revision: 5a6fa99f07d01985
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: carts
@@ -1416,6 +1418,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -1427,7 +1431,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: carts-sentinel-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

@@ -1662,7 +1662,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: a613afd964607a89+bf9d50a6baf39556
+        valkeyctl/revision: d498f4ef42a936cf+748a987f0c54806d
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1809,6 +1809,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -1826,7 +1828,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: queue-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
@@ -2192,7 +2194,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 9e964fd9c7c35585
+        valkeyctl/revision: 2c37378c909e9bfa
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2321,6 +2323,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -2338,7 +2342,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: queue-sentinel-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

@@ -802,7 +802,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: df87a9422297b523+900ff585deab170d
+        valkeyctl/revision: a0b137d4726d1bcd+86a825bc513ebbce
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -940,6 +940,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -951,7 +953,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: carts-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

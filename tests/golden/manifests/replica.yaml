@@ -1042,7 +1042,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: bfa78c2b01f26095+4245276059d74c44
+        valkeyctl/revision: 4d9c4acb737e5c65+68e7efd2e592b25d
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1180,6 +1180,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -1191,7 +1193,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: cache-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

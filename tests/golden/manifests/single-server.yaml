@@ -253,7 +253,7 @@ spec:
             - cp
             - /usr/local/bin/rclone
             - /opt/rclone
-            image: rclone/rclone:1.73.3
+            image: rclone/rclone:1.76.1
             imagePullPolicy: IfNotPresent
             name: rclone
             resources:
@@ -903,7 +903,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 9061de9166eacd62+41c41525c9b401eb
+        valkeyctl/revision: eff94424710abfa4+50915bd257b170bd
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1041,6 +1041,8 @@ spec:
           value: _exporter
         - name: REDIS_EXPORTER_CONFIG_COMMAND
           value: '-'
+        - name: REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS
+          value: 'true'
         - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
           value: 'true'
         - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
@@ -1052,7 +1054,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: scratch-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: oliver006/redis_exporter:v1.99.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:

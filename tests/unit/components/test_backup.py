@@ -6,7 +6,7 @@ import pulumi
 import pytest
 from pydantic import ValidationError
 
-from dev.local.toolchain import rclone
+from dev.local.images import recipes
 from tests.unit.components.input_values import bucket
 from tests.unit.components.network_policies import rules_for, selects
 from tests.unit.components.recording import ARCHITECTURES, Program, declare, record
@@ -230,7 +230,7 @@ def test_code_of_the_jobs_is_not_in_the_agent_bundle() -> None:
 
 
 def test_local_cluster_has_the_default_rclone_image() -> None:
-    assert RCLONE_IMAGE.endswith(f":{rclone.VERSION}")
+    assert any(recipe.public_ref.endswith(f"/{RCLONE_IMAGE}") for recipe in recipes.ALL)
 
 
 def test_upgrade_backup_runs_after_its_settings_and_before_the_workloads_change() -> None:

@@ -36,6 +36,8 @@ _ENVIRONMENT = {
     "REDIS_USER": EXPORTER,
     # `_exporter` may not run CONFIG GET, which returns the replication password.
     "REDIS_EXPORTER_CONFIG_COMMAND": "-",
+    # `_exporter` may not run COMMANDLOG either, because Valkey 8.0 rejects a rule that names it.
+    "REDIS_EXPORTER_EXCLUDE_COMMANDLOG_METRICS": "true",
     # That endpoint sends the password to any address that a request names.
     "REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT": "true",
     # Below Prometheus' default scrape timeout, so that a hung server is reported as `redis_up 0`.

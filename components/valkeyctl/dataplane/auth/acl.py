@@ -274,7 +274,7 @@ EXPORTER_RULES: Rules = _allow(
     "latency|latest",
     "latency|histogram",
     "slowlog|len",
-    # The exporter has no option to skip this command, so denying it would fill `ACL LOG`.
+    # The exporter skips this command only together with `SLOWLOG LEN`, and denying it would fill `ACL LOG`.
     "slowlog|get",
 )
 """The rules of `EXPORTER`. They omit `CONFIG GET`, which returns the replication password."""
