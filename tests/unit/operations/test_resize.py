@@ -23,7 +23,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.labels import REVISION_ANNOTATION, WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.resize import ResizePhase, announce_memory_limits, resize_status
-from valkeyctl.kube.pods.size import server_container, server_status
+from valkeyctl.kube.pods.size import in_whole_bytes, server_container, server_status
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, VolumeChange, read_pod_states
 from valkeyctl.kube.pods.volumes import claims_path
 from valkeyctl.operations.change import Change, PodTemplate, parse_preflight
@@ -220,6 +220,12 @@ def test_limit_with_a_fraction_of_a_byte_is_reached() -> None:
     manifest = pod(0)
     server_status(manifest)["resources"] = {"limits": {"memory": "1288490189"}}
     assert resize_status(manifest, {"limits": {"memory": "1.2Gi"}}).phase is ResizePhase.DONE
+
+
+def test_only_a_fraction_of_a_byte_is_rounded_for_the_kubelet() -> None:
+    requests = {"cpu": "0.5", "memory": "0.5Gi"}
+    rounded = in_whole_bytes({"requests": requests, "limits": {"memory": "1.2Gi"}})
+    assert rounded == {"requests": requests, "limits": {"memory": "1288490189"}}
 
 
 def test_preview_changes_nothing(world: World) -> None:

@@ -20,7 +20,7 @@ from valkeyctl.kube.labels import (
     REVISION_ANNOTATION,
     SERVER_CONTAINER,
 )
-from valkeyctl.kube.pods.size import Size, amounts_of, resizing_revision, server_status, size_of
+from valkeyctl.kube.pods.size import Size, amounts_of, in_whole_bytes, resizing_revision, server_status, size_of
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.pods.workloads import revision_of, template_of
 
@@ -60,7 +60,8 @@ def resize_status(pod: Object, size: Size) -> ResizeStatus:
 def request_size(api: Api, pod: PodState, size: Size, *, dry_run: bool = False) -> str:
     """Patch the `resize` subresource. Return why the API server refuses that, or ""."""
     query = "?dryRun=All" if dry_run else ""
-    patch = {"metadata": {"uid": pod.uid}, "spec": {"containers": [{"name": SERVER_CONTAINER, "resources": size}]}}
+    container = {"name": SERVER_CONTAINER, "resources": in_whole_bytes(size)}
+    patch = {"metadata": {"uid": pod.uid}, "spec": {"containers": [container]}}
     try:
         api.merge_by_name(f"{_path(pod)}/resize{query}", patch)
     except ApiNotFoundError:

@@ -79,6 +79,16 @@ def _amount(resource: str, text: str) -> Fraction:
     return Fraction(math.ceil(quantity(text))) if resource == "memory" else quantity(text)
 
 
+def in_whole_bytes(size: Size) -> Size:
+    """Return the size with any fraction of a byte rounded up. A kubelet never reports such a resize as complete."""
+    rounded = {kind: dict(amounts) for kind, amounts in size.items()}
+    for amounts in rounded.values():
+        memory = quantity(amounts.get("memory", "0"))
+        if memory.denominator != 1:
+            amounts["memory"] = str(math.ceil(memory))
+    return rounded
+
+
 def memory_limit_of(size: Size) -> int | None:
     """Return the memory limit in bytes, or None if there is none."""
     return int(amounts_of(size).get("limits.memory", 0)) or None
