@@ -215,8 +215,8 @@ def _has_kubeconfig(field: str, value: object) -> bool:
 def _secret_problem(field: str) -> str:
     """Return the error line for a secret in a top-level key. Pulumi does not report which of its values that is."""
     return (
-        f"{PROJECT}:{field}: must not contain a secret (`secure:` in the stack file), because {SECRET_ADVICE}. "
-        "If the value is not confidential, set it again with `pulumi config set --plaintext --path`"
+        f"{PROJECT}:{field}: must not contain a secret (search the stack file for `secure:`), because {SECRET_ADVICE}. "
+        "If the value is not confidential, set it again with `pulumi config set --plaintext --path <path> <value>`"
     )
 
 

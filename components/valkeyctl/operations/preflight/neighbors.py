@@ -32,7 +32,8 @@ from valkeyctl.operations.change import Change, PreflightInputs
 _BUDGET = "PodDisruptionBudget"
 _UNFINISHED = {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed"}
 _MAX_NAMED = 3
-_NAME_REMEDY = "Give the instance another name or namespace."
+_GUIDE = "docs/platforms.md#other-applications-in-the-namespace"
+_NAME_REMEDY = "Give the instance another name, or deploy it from a stack with another namespace."
 _SERVICE_REMEDY = "A Service must select either this project's Pods or others; narrow it, or change `podLabels`."
 _BUDGET_REMEDY = "Narrow the other PodDisruptionBudget, or set `podDisruptionBudget.mode: Disabled` to use only that."
 
@@ -98,7 +99,7 @@ def _overlaps_of(group: PodGroup, neighbors: Neighbors) -> Iterator[Overlap]:
             cause = f"{_BUDGET} {name} selects the instance's Pods, and Kubernetes evicts no Pod that has two budgets"
             yield Overlap(cause, _NAME_REMEDY if namesakes else _BUDGET_REMEDY)
     if namesakes:
-        yield Overlap(f"the instance's selectors match {namesakes}", _NAME_REMEDY)
+        yield Overlap(f"the instance's selectors, {NAME_LABEL} and {INSTANCE_LABEL}, match {namesakes}", _NAME_REMEDY)
 
 
 def check_selectors(change: Change) -> None:
@@ -128,7 +129,7 @@ def check_selectors(change: Change) -> None:
             remedy=" ".join(dict.fromkeys(overlap.remedy for overlap in refused)),
         )
     for overlap in overlaps:
-        change.engine.warn(f"{overlap.cause}; see docs/platforms.md#other-applications-in-the-namespace")
+        change.engine.warn(f"{overlap.cause}; for the effect and the fix, see {_GUIDE}")
 
 
 def _existing_groups(change: Change) -> list[PodGroup]:
