@@ -282,12 +282,17 @@ _RCLONE_SETTINGS = {
 RESPONSE_RETRY_S = 10.0
 #: With the settings for transfers, rclone retries for minutes before it reports a cause.
 _PROBE_SETTINGS = {"RCLONE_LOW_LEVEL_RETRIES": "1", "RCLONE_CONTIMEOUT": "8s", "RCLONE_TIMEOUT": "8s"}
+#: Skips the test whether a path in S3 is a file. If that test fails, rclone 1.76 tries again, and then assumes a file.
+_AS_DIRECTORY = "--s3-no-head-object"
 #: Mistakes in the settings, by their text in Go's or the server's error, because rclone has no codes for them.
 _MISTAKES: Mapping[str, tuple[type[StorageError], str]] = {
     "HTTP response to HTTPS client": (EndpointError, "The server has no TLS. Use http:// in `endpoint`."),
     "x509: ": (EndpointError, "Set `caSecret` to the server's CA, and use a name from its certificate in `endpoint`."),
     "StatusCode: 301|AuthorizationHeaderMalformed": (EndpointError, "Set `region` to the region of the bucket."),
-    "api error BadRequest": (StorageError, "Use https:// in `endpoint` if the server has TLS, and check `region`."),
+    "api error BadRequest|StatusCode: 400, .*deserialization failed": (
+        StorageError,
+        "Use https:// in `endpoint` if the server has TLS, and check `region`.",
+    ),
     "get credentials|DefaultAzureCredential|default credentials|computeMetadata|oauth2: ": (
         StorageError,
         "Set `credentialsSecret`, or check the workload identity of the Jobs.",
@@ -339,7 +344,7 @@ class BucketStorage:
         for _ in Poll(self.location, RESPONSE_RETRY_S, 1.0):
             try:
                 with suppress(NotFoundError, StorageDeniedError):
-                    probe._run("reach", "", "lsf", "--dirs-only")
+                    probe._run("reach", "", "lsf", "--dirs-only", _AS_DIRECTORY)
             except EndpointError:
                 raise
             except StorageError as error:
@@ -350,7 +355,7 @@ class BucketStorage:
 
     def files(self, directory: str = "") -> dict[str, int]:
         flags = ("--recursive", "--max-depth=2", "--files-only", "--no-modtime", "--no-mimetype")
-        listing = self._run("list", directory, "lsjson", *flags)
+        listing = self._run("list", directory, "lsjson", _AS_DIRECTORY, *flags)
         return {entry["Path"]: int(entry["Size"]) for entry in json.loads(listing)}
 
     def size(self, path: str) -> int:
