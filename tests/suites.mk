@@ -14,7 +14,7 @@ PARTS := $(FULL_PARTS) $(COMPAT_PARTS)
 # Without bytecode, each worker and each process that a test starts would compile the project again.
 PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tests/.results/$(@:test-%=%).xml
 # A stuck end-to-end test should hit its own timeout first, because that one names what it waited for.
-E2E = $(PYTEST) --timeout=900
+E2E = $(PYTEST) --timeout=2700
 
 .NOTPARALLEL:
 .PHONY: test test-full test-compat chaos coverage list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))

@@ -12,7 +12,6 @@ COVERED = {Action.SETTINGS, Action.SWITCHOVER, Action.SCALE, Action.KILL_SERVER,
 
 
 @pytest.mark.exclusive
-@pytest.mark.timeout(2700)
 @pytest.mark.usefixtures("repaired")
 def test_guarantees_hold(sandbox: Sandbox) -> None:
     assert Campaign(sandbox, SEED, [step for step in steps_of(SEED) if step.action not in COVERED]).run() == []

@@ -23,8 +23,6 @@ from tests.e2e.harness.kube import KubeError, Object, eventually
 from tests.e2e.harness.replication import FAILOVER, IN_FLIGHT, RECOVERY_TIMEOUT_S, REPLICA
 from tests.e2e.harness.sandbox import ARTIFACTS, Sandbox, small
 
-pytestmark = pytest.mark.timeout(2400)
-
 RESULTS = ARTIFACTS.parent / "clients" / "results.json"
 CLUSTER, HOSTNAMES, SENTINEL = "cluster", "hostnames", "sentinel"
 CLUSTERS = (CLUSTER, HOSTNAMES)

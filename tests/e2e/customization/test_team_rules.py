@@ -13,7 +13,7 @@ from tests.e2e.harness.sandbox import Sandbox, tiny
 
 pytestmark = pytest.mark.xdist_group(__name__)
 
-TIMEOUT_S, UP_TIMEOUT_S = 180, 600
+TIMEOUT_S = 180
 ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 TEAM, OWNER = {"team": "payments"}, {"example.com/owner": "payments"}
 SPECS = {
@@ -122,7 +122,7 @@ def test_refusal_of_the_pods_names_their_key(stack: Stack) -> None:
 
 def test_first_up_labels_everything(stack: Stack, kube: Kube) -> None:
     stack.configure(SPECS, defaults={"labels": TEAM, "annotations": OWNER, "podLabels": TEAM})
-    output = stack.up(timeout_s=UP_TIMEOUT_S).output
+    output = stack.up().output
     assert "tested the backup destination" in output
     assert "no team" not in output
     assert not lacking(kube, stack.namespace, "annotations", {**OWNER})
@@ -147,7 +147,7 @@ def test_new_rule_and_first_replica_replace_no_pod(stack: Stack, kube: Kube) -> 
     stack.configure(SPECS, defaults={"labels": {**TEAM, "cost": "7"}, "podLabels": TEAM})
     stack.merge("sessions", replicas=1)
     with required_label(kube, stack.namespace, "cost", "configmaps", "secrets", "services", "statefulsets"):
-        changes = stack.up(timeout_s=UP_TIMEOUT_S).changes()
+        changes = stack.up().changes()
     assert set(changes.values()) <= {"create", "update", "refresh"}, changes
     assert not lacking(kube, stack.namespace, "labels", {**TEAM, "cost": "7"})
     assert not lacking(kube, stack.namespace, "annotations", dict.fromkeys(OWNER))
@@ -159,7 +159,7 @@ def test_replaced_volumes_have_the_label_and_the_last_copy_is_protected(stack: S
     before = servers(kube, stack.namespace)
     stack.merge("sessions", replicas=0)
     stack.merge("orders", persistence={"size": "192Mi", "reclaimPolicy": "Delete"})
-    stack.up(timeout_s=UP_TIMEOUT_S)  # The policy rejects the controller's PVC, and accepts that of the update.
+    stack.up()  # The policy rejects the controller's PVC, and accepts that of the update.
     claim = kube.get("persistentvolumeclaims", stack.namespace, "data-orders-s0-0") or {}
     assert claim["spec"]["resources"]["requests"]["storage"] == "192Mi"
     assert [pod["name"] for uid, pod in servers(kube, stack.namespace).items() if uid in before] == ["sessions-s0-0"]
@@ -169,5 +169,5 @@ def test_replaced_volumes_have_the_label_and_the_last_copy_is_protected(stack: S
 
 
 def test_destroy_keeps_the_backups_and_their_namespace(stack: Stack, kube: Kube) -> None:
-    assert "still contains PersistentVolumeClaim orders-backup" in stack.destroy(timeout_s=UP_TIMEOUT_S).output
+    assert "still contains PersistentVolumeClaim orders-backup" in stack.destroy().output
     assert (kube.get("persistentvolumeclaims", stack.namespace, "orders-backup") or {})["status"]["phase"] == "Bound"

@@ -43,7 +43,7 @@ def stack(module_sandbox: Sandbox, kube: Kube) -> Iterator[Stack]:
     pinned = tiny(version="8.1", scheduling={"node": SPREAD, "zone": {"pinning": {"zones": ["zone1", "zone3"]}}})
     stack.configure({INSTANCE: pinned, CACHE: cache, ORDERS: group(FAILOVER, ORDERS)})
     try:
-        stack.up(timeout_s=400)
+        stack.up()
         yield stack
     finally:
         for path in policy_objects(kube, stack.namespace):

@@ -57,7 +57,7 @@ def stack(module_sandbox: Sandbox, kube: Kube) -> Stack:
 
 
 def test_first_preview_shows_the_layout_of_128_shards_and_creates_nothing(sandbox: Sandbox, kube: Kube) -> None:
-    preview = sandbox.stack(config=small(shards=128, replicas=0)).run("preview", "--diff", timeout_s=300)
+    preview = sandbox.stack(config=small(shards=128, replicas=0)).run("preview", "--diff")
     assert sum(name.startswith("StatefulSet ") for name in preview.log.operations()) == 128
     for shard in range(128):
         assert re.search(rf's{shard} *: "{128 * shard}-{128 * shard + 127}"', preview.output)

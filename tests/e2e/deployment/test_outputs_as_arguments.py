@@ -4,8 +4,6 @@ import json
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.e2e.harness import replication_probe
 from tests.e2e.harness.client import PYTHON
 from tests.e2e.harness.kube import Kube
@@ -61,7 +59,6 @@ VALUES: dict[str, Any] = {
 }
 
 
-@pytest.mark.timeout(900)
 def test_unknown_values_replace_nothing_and_are_checked_by_up(sandbox: Sandbox, kube: Kube, installed: Path) -> None:
     namespace = sandbox.namespace
     stack = sandbox.stack(main=UNKNOWN_VALUES_PROGRAM, site=installed)

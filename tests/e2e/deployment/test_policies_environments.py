@@ -54,7 +54,7 @@ def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kub
     if tls := deployed["valkey:instances"]["sessions"].get("networking", {}).get("tls"):
         TlsSecret(sandbox, kube, tmp_path, secret=tls["certificate"]["secretName"])
     backups.create_volume(kube, sandbox.namespace)
-    environment.stack.up(timeout_s=240)
+    environment.stack.up()
 
     no_drift = environment.ci("drift")
     assert no_drift.code == 0, no_drift.output

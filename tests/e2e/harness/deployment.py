@@ -11,7 +11,7 @@ from tests.e2e.harness.program import UP_TIMEOUT_S, Result, Stack
 from tests.e2e.harness.writer import Record
 
 #: For an update that replaces every Pod of several instances while other tests share the CPUs.
-ROLLOUT_TIMEOUT_S = 4 * UP_TIMEOUT_S
+ROLLOUT_TIMEOUT_S = 2 * UP_TIMEOUT_S
 
 
 class Instance:

@@ -30,7 +30,7 @@ def kill_at(stack: Stack, pattern: str, number: int = 1, *, victim: str = PULUMI
     started = time.monotonic()
     running = stack.start("up", "--yes", "--skip-preview")
     try:
-        running.until(nth(pattern, number), timeout_s=300)
+        running.until(nth(pattern, number))
         if victim == PROVIDER:
             running.kill_provider()
     except PulumiError:

@@ -29,7 +29,8 @@ from tests.e2e.harness.events import EventLog
 from tests.e2e.harness.processes import all_processes, command_line, descendants, session_of
 from tests.package import isolated_python_path
 
-UP_TIMEOUT_S = 180.0
+#: Only ends a command that is stuck. Two deployments that share two slow cores can need minutes for an ordinary update.
+UP_TIMEOUT_S = 600.0
 CONTEXT = "valkey-local"
 PROVIDER = "pulumi.dynamic"
 """A substring of the command line of the process that hosts the dynamic providers."""
@@ -128,7 +129,7 @@ class Running:
                 start_new_session=True,
             )
 
-    def until(self, wanted: Callable[[str], bool], *, timeout_s: float = 120) -> str:
+    def until(self, wanted: Callable[[str], bool], *, timeout_s: float = UP_TIMEOUT_S) -> str:
         """Wait for a mark (see `events`) that `wanted` accepts, and return it.
 
         Raises PulumiError on exit or timeout.

@@ -131,7 +131,7 @@ class ReplicationGroup(Instance):
         """Reset the spec to the `small` defaults plus `changes`, without deploying."""
         self.stack.change(self.name, small(self.architecture, **changes))
 
-    def deploy(self, *, timeout_s: float = 2 * UP_TIMEOUT_S, **changes: Any) -> Result:
+    def deploy(self, *, timeout_s: float = UP_TIMEOUT_S, **changes: Any) -> Result:
         """Reset the spec as `configure` does, and run `pulumi up`."""
         self.configure(**changes)
         return self.stack.up(timeout_s=timeout_s)

@@ -17,8 +17,6 @@ from tests.e2e.journeys.commands import status
 from valkeyctl.agent.memory.state import WINDOW_S
 from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
 
-# Each fork may wait a minute for the shard's allowance for pauses.
-pytestmark = pytest.mark.timeout(900)
 
 TIMEOUT_S = 120
 VOLUMES = {"size": "2Gi"}

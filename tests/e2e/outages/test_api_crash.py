@@ -1,7 +1,5 @@
 """An API server crash during slot migration under write load. No write is lost, and the next update finishes."""
 
-import pytest
-
 from dev.local.cluster.layout import Layout
 from dev.local.paths import state_dir
 from tests.e2e.harness import probe
@@ -14,7 +12,6 @@ from tests.e2e.platform.platform import local
 VERSION = "8.1"
 
 
-@pytest.mark.timeout(600)
 def test_scale_in_resumes_after_api_server_crash(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=small(shards=4, version=VERSION))
     stack.up()

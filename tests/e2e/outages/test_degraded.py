@@ -15,7 +15,7 @@ from tests.e2e.journeys.steps import assert_refused
 from tests.e2e.platform.platform import local
 from valkeyctl.kube.pods.discovery import is_ready
 
-pytestmark = [pytest.mark.exclusive, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.exclusive
 
 WRITE_S = 2.75
 MAX_GAP_MS = 20_000

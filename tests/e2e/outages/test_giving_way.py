@@ -17,7 +17,6 @@ from tests.e2e.harness.replication import FAILOVER, REPLICA, ReplicationGroup
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.platform.platform import local
 
-pytestmark = pytest.mark.timeout(600)
 RESUME_TIMEOUT_S = 20
 FENCE_TIMEOUT_S = 10
 DOWN_AFTER_MS = 5000

@@ -1,7 +1,5 @@
 """After the last drain of a node pool upgrade, `pulumi up` moves a replica to the node that has stayed empty."""
 
-import pytest
-
 from tests.e2e.changes.steps import deploy
 from tests.e2e.harness import replication
 from tests.e2e.harness.kube import Kube
@@ -11,7 +9,6 @@ EMPTY_NODE = "node3"
 REQUESTS = {"cpu": "10m", "memory": "32Mi"}
 
 
-@pytest.mark.timeout(900)
 def test_replica_moves_to_the_empty_node(sandbox: Sandbox, kube: Kube) -> None:
     """`orders` is not fault tolerant either, but its volumes are bound to their nodes. It can still be resized."""
     specs = {

@@ -23,7 +23,7 @@ from tests.e2e.harness.replication_probe import GroupState
 from tests.e2e.harness.writer import DirectWrites, find_split_brain
 from tests.e2e.platform.platform import local
 
-pytestmark = [pytest.mark.usefixtures("repaired"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.usefixtures("repaired")
 # Longer than both the Lease duration and a Sentinel failover.
 FAILOVER_WAIT_S = 45
 # With Sentinels, only these settings make an isolated primary reject writes before it is declared down.

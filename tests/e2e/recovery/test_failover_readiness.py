@@ -3,8 +3,6 @@
 import json
 from collections.abc import Mapping
 
-import pytest
-
 from tests.e2e.chaos.instances import Instances
 from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, REPLICA
 from tests.e2e.harness import pod_processes, replication, scraping
@@ -33,7 +31,6 @@ def await_reasons(stack: Stack, expected: Mapping[str, str]) -> None:
     eventually(f"status reports {expected}", matches, timeout_s=REPORT_TIMEOUT_S, pause_s=2)
 
 
-@pytest.mark.timeout(1200)
 def test_lost_dependencies_are_reported_and_up_repairs_them(sandbox: Sandbox) -> None:
     kube, stack, namespace = sandbox.kube, sandbox.stack(), sandbox.namespace
     stack.configure({CLUSTER: tiny(), **{name: replication.small(name, replicas=1) for name in (FAILOVER, REPLICA)}})

@@ -77,7 +77,7 @@ def test_sentinels_scale_and_restart_with_edited_passwords(groups: GroupPair, ku
 
         kube.patch("secrets", stack.namespace, f"{secret}-system", {"stringData": system})
         kube.patch("secrets", stack.namespace, secret, {"stringData": {"password": "another for clients"}})
-        assert "restart Sentinels" in stack.run("up", "--yes", timeout_s=360).output
+        assert "restart Sentinels" in stack.run("up", "--yes").output
     assert orders.missing(records) == []
     assert (groups.pod_uids(), orders.ready().primary.pod) == (before, primary)
     orders.client.remove()

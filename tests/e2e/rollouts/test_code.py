@@ -14,7 +14,7 @@ from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, REPLICA,
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import backups
 
-pytestmark = [pytest.mark.xdist_group("code"), pytest.mark.timeout(1500)]
+pytestmark = pytest.mark.xdist_group("code")
 
 SENTINEL_PROBE = "valkey_components/scripts/sentinel_probe.sh"
 AGENT = "valkeyctl/agent/main.py"

@@ -5,14 +5,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-import pytest
 from valkey.crc import key_slot
 
 from tests.e2e.harness import direct, probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
-pytestmark = pytest.mark.timeout(900)
 SCRIPT = "#!lua\nfor n = 1, 100 do server.call('GET', KEYS[1]) end return server.call('INCR', KEYS[1])"
 _SLOTS = {key: key_slot(key.encode()) for key in (f"{{tenant-{number}}}visits" for number in range(600))}
 #: About four in five tenants are on shard 0.

@@ -109,7 +109,7 @@ def deploy(sandbox: Sandbox, shop: Shop, folder: Path) -> Stack:
     (rule,), metadata = rbac.documented_role("valkey-copies")["rules"], {"name": "valkey-copies"}
     kube.create("roles", shop.namespace, {"metadata": metadata, "rules": [{**rule, "resourceNames": COPIED}]})
     kube.create("rolebindings", shop.namespace, shop.deployer_binding("Role", metadata))
-    assert f"write connection Secret {shop.namespace}/orders-connection" in stack.up(timeout_s=360).output
+    assert f"write connection Secret {shop.namespace}/orders-connection" in stack.up().output
     return stack
 
 

@@ -16,8 +16,7 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys.steps import delete_pods
 
-# The time limit includes compiling cert-manager.
-pytestmark = [pytest.mark.xdist_group("networking"), pytest.mark.timeout(2400)]
+pytestmark = pytest.mark.xdist_group("networking")
 
 DOMAIN = "cluster.local"
 NAMES = ("sessions", "cache", "orders")

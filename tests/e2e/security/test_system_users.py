@@ -49,7 +49,6 @@ def password_counts(deployment: GroupPair) -> set[int]:
     return {user.count(" #") for users in listed for user in users.splitlines()}
 
 
-@pytest.mark.timeout(900)
 def test_previous_passwords_expire_and_failover_works_with_the_new_ones(deployment: GroupPair, kube: Kube) -> None:
     stack, namespace = deployment.stack, deployment.stack.namespace
     old = secret_of(kube, namespace, "orders-sentinel", "password")

@@ -6,8 +6,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.e2e.harness import probe, replication, replication_probe
 from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.client import Client, sentinels, service
@@ -17,8 +15,6 @@ from tests.e2e.harness.sandbox import Sandbox, tiny
 from valkeyctl.dataplane.model import DNS_CACHE_S
 from valkeyctl.dataplane.wait import Poll
 
-pytestmark = pytest.mark.timeout(900)
-PAUSE_TIMEOUT_S = 300
 VOLUMES = {"persistence": {"size": "64Mi"}}
 CONSENT = {"allowDowntime": True}
 TLS = {"networking": {"tls": {"certificate": {"secretName": SECRET}}}}
@@ -46,7 +42,7 @@ class Instances:
     def __init__(self, sandbox: Sandbox) -> None:
         self.kube, self.namespace, self.stack = sandbox.kube, sandbox.namespace, sandbox.stack()
         self.configure()
-        self.stack.up(timeout_s=PAUSE_TIMEOUT_S)
+        self.stack.up()
         self.plain, self.secure = (
             {
                 name: replication.client_of(sandbox, self.stack, instance=name, name=f"{name}-{suffix}", tls=secret)
@@ -85,7 +81,7 @@ class Instances:
 
 def kill_up_at(stack: Stack, mark: str) -> None:
     running = stack.start("up", "--yes", "--skip-preview")
-    running.until(lambda text: text.startswith(mark), timeout_s=PAUSE_TIMEOUT_S)
+    running.until(lambda text: text.startswith(mark))
     running.kill_all()
     stack.cancel()
 
@@ -103,7 +99,7 @@ def test_tls_is_enabled_and_disabled_in_one_update(sandbox: Sandbox, kube: Kube,
     with instances.writing(instances.plain):
         kill_up_at(stack, "say Downtime orders: paused writes")
         kill_up_at(stack, "end update StatefulSet sessions-s0")
-        stack.up(timeout_s=PAUSE_TIMEOUT_S)
+        stack.up()
     instances.assert_ready_with_all_writes(instances.secure)
 
     # Disabling is reverted after the Pods have stopped, and then completed together with a new cluster domain.
@@ -111,9 +107,9 @@ def test_tls_is_enabled_and_disabled_in_one_update(sandbox: Sandbox, kube: Kube,
         instances.configure(**CONSENT)
         kill_up_at(stack, "end update Downtime orders")
         instances.configure(**TLS, **CONSENT)
-        stack.up(timeout_s=PAUSE_TIMEOUT_S)
+        stack.up()
         instances.assert_ready_with_all_writes(instances.secure)
         instances.configure(**CONSENT, networking={"clusterDomain": "cluster.local"})
-        stack.up(timeout_s=PAUSE_TIMEOUT_S)
+        stack.up()
     instances.assert_ready_with_all_writes(instances.plain)
     stack.run("preview", "--expect-no-changes")

@@ -55,7 +55,7 @@ def test_startup_setting_restarts_two_shards_at_a_time(deployment: Deployment[Cl
     before = node_ids(cluster)
     deployment.change(config={"tcp-backlog": 300}, rollout={"maxParallelShards": 2})
     with deployment.writing(must_recover=True):
-        output = deployment.stack.run("up", "--yes", timeout_s=400).output
+        output = deployment.stack.run("up", "--yes").output
     assert "update 2 of 2 shards at a time" in output
     # Pulumi's final summary repeats the messages.
     steps = dict.fromkeys(re.findall(r"s\d-\d: (?:replaced Pod|switch over from)", output))
