@@ -11,7 +11,6 @@ import shlex
 import shutil
 import subprocess
 import sys
-import tarfile
 import tempfile
 from importlib.util import find_spec
 from pathlib import Path
@@ -55,15 +54,22 @@ def main(command: list[str]) -> int:
         return int(exit_code)
 
 
+def unpack_image(archive: Path, root: Path) -> None:
+    """Create the root file system of an image. Debian 12's Python lacks the filters that `tarfile` needs for this."""
+    root.mkdir()
+    with tempfile.TemporaryDirectory() as directory:
+        subprocess.run(["tar", "-xf", archive, "-C", directory], check=True)
+        manifest = json.loads(Path(directory, "manifest.json").read_text())
+        for layer in manifest[0]["Layers"]:
+            subprocess.run(["tar", "-xf", Path(directory, layer), "-C", root], check=True)
+
+
 def write_disk(disk: Path) -> None:
     """Write an ext4 file system with the root file system of each container, and room for the Pods' volumes."""
     root = disk.with_suffix(".d")
     (root / "tmp").mkdir(parents=True)
     for image in images.ensure(Progress(), [recipe for recipe in recipes.ALL if recipe.name in IMAGES]):
-        with tarfile.open(image.archive_path) as archive:
-            for layer in json.load(archive.extractfile("manifest.json"))[0]["Layers"]:  # type: ignore[arg-type]
-                with tarfile.open(fileobj=archive.extractfile(layer)) as files:
-                    files.extractall(root / IMAGES[image.name], filter="tar")
+        unpack_image(image.archive_path, root / IMAGES[image.name])
     for name in AGENT_PACKAGES:
         spec = find_spec(name)
         assert spec is not None

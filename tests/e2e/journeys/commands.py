@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tarfile
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -80,8 +79,7 @@ def collect_report(kube: Kube, stack: Stack, instance: str, primary: str, folder
     )
     stack.valkeyctl("connect", instance, "-n", stack.namespace, "--", "EVAL", script, "1", "private-key", secrets[0])
     stack.valkeyctl("report", instance, "-n", stack.namespace, "--output", str(path))
-    with tarfile.open(path) as archive:
-        archive.extractall(folder, filter="data")
+    subprocess.run(["tar", "-xf", path, "-C", folder], check=True)
     root = folder / f"{instance}-report"
     files = {str(file.relative_to(root)): file.read_text() for file in root.rglob("*") if file.is_file()}
     assert "problems.txt" not in files, files["problems.txt"]

@@ -17,7 +17,6 @@ from tests.e2e.journeys.commands import status
 from valkeyctl.agent.memory.state import WINDOW_S
 from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
 
-
 TIMEOUT_S = 120
 VOLUMES = {"size": "2Gi"}
 
