@@ -126,6 +126,7 @@ def test_status_diagnoses_sentinel_pods_like_server_pods(stage: GroupEnv, sentin
     assert "sessions-sentinel-1: ErrImagePull (not found)" in condition(result, "PodsStarted")[1]
     assert [line.partition(" (")[0].partition(";")[0] for line in result.advice] == [
         "restore node node7",
+        "`pulumi up` replaces a Pod without a volume once another member has taken over",
         "check the Sentinels' `image`: valkey/valkey:9.9.9",
         "add node capacity, or lower `resources`",
     ]
