@@ -127,7 +127,7 @@ def test_the_bundle_fits_into_a_config_map() -> None:
 
 def test_the_bundle_is_a_zip_file_of_unmodified_sources() -> None:
     with zipfile.ZipFile(io.BytesIO(agent_bundle().content)) as archive:
-        paths = set(archive.namelist()) - {"__main__.py", "NOTICES.txt", "urllib3/_version.py"}
+        paths = set(archive.namelist()) - {"__main__.py", "NOTICES.txt", "urllib3/_version.py", "async_timeout.py"}
         assert {path.partition("/")[0] for path in paths} == {"valkeyctl", *LIBRARIES}
         for path in paths:
             assert archive.read(path).decode() == original_file(path).read_text("utf-8"), path
@@ -159,6 +159,17 @@ def main():
     result = run_with_main(main, tmp_path, file)
     assert result.returncode == 0, result.stderr
     assert [line.partition(f"{file}/")[2] for line in result.stdout.splitlines()] == paths
+
+
+def test_libraries_need_no_backport_on_the_oldest_supported_python(tmp_path: Path) -> None:
+    (tmp_path / BUNDLE_FILE).write_bytes(agent_bundle().content)
+    script = f"""
+import sys
+sys.version_info = (3, 11, 0, "final", 0)
+sys.path.insert(0, {BUNDLE_FILE!r})
+import {", ".join(LIBRARIES)}
+"""
+    subprocess.run([sys.executable, "-I", "-S", "-B", "-c", script], cwd=tmp_path, timeout=120, check=True)
 
 
 def test_a_module_is_compiled_once_and_tracebacks_quote_it(tmp_path: Path) -> None:

@@ -39,6 +39,8 @@ _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
 _ZIP_SYSTEM_UNIX = 3
 #: Builds of one release of urllib3 differ in this generated file, so the bundle has its own.
 _URLLIB3_VERSION_FILE = "urllib3/_version.py"
+#: Before Python 3.11.3, as in Debian 12, valkey-py imports this package for its asyncio client, which no Pod uses.
+_ASYNC_TIMEOUT_FILE = "async_timeout.py"
 
 
 @dataclass(frozen=True)
@@ -118,6 +120,7 @@ def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
     # Text mode undoes the CRLF line endings of a checkout on Windows.
     files = {path: source.read_text("utf-8") for path, source in sources.items()}
     files[_URLLIB3_VERSION_FILE] = f"__version__ = {LIBRARIES['urllib3']!r}\n"
+    files[_ASYNC_TIMEOUT_FILE] = "from asyncio import timeout\n"
     return Bundle(files)
 
 
