@@ -17,7 +17,6 @@ from valkeyctl.dataplane.view import Phase, View
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
-from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.diagnosis import (
     as_remedy,
     mark_served_data,
@@ -251,7 +250,6 @@ def _prepare_for_pods(updater: AnyUpdater, bootstrap: BootstrapPhase, context: U
     record_new_warnings(reporter.recorder, previous, spec)
     release = publish(desired, context.api, formed=context.formed)
     secret_distribution.write_before_rollout(desired, previous, context.api)
-    prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
     create_temporary_claims(desired, session.discovery)
     scaled = restore_replica_counts(session.discovery, session.spec.members, temporary=bool(desired.temporary_members))
     reporter.record_steps(scaled, debug=bool(previous and previous.has_extra_copy))

@@ -19,6 +19,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.labels import agent_name, backup_name
+from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.diagnosis import (
     paused_condition,
 )
@@ -117,6 +118,8 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         else:
             if formed_before and (replaced := replace_rejected_tokens(discovery, context)):
                 engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
+            # This can change the Pod templates, which decide between a resize, a temporary replica and an extra copy.
+            prune_stale_managed_fields(api, ref.namespace, discovery.workloads())
             pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
         write_finished(api, ref.namespace, ref.instance)
