@@ -54,8 +54,10 @@ def required_label(kube: Kube, namespace: str, label: str, *resources: str) -> G
     specs = {"validatingadmissionpolicies": policy, "validatingadmissionpolicybindings": binding}
 
     def is_enforced() -> bool:
+        # The API server names only one violated policy, so the request satisfies the other one.
+        metadata = {"name": namespace, "labels": {key: value for key, value in TEAM.items() if key != label}}
         try:
-            kube.request("POST", "/api/v1/namespaces", {"metadata": {"name": namespace}}, dryRun="All")
+            kube.request("POST", "/api/v1/namespaces", {"metadata": metadata}, dryRun="All")
         except KubeError as error:
             return f"no {label}" in str(error)
         return False
