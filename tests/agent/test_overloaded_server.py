@@ -49,12 +49,15 @@ def passes_liveness_probe(pod: Pod) -> bool:
 
 @contextmanager
 def all_connections_used(pod: Pod) -> Generator[None]:
-    """Lower `maxclients` to 100, and hold 150 connections."""
-    with pod.client() as client:
-        client.config_set("maxclients", 100)
+    """Hold 150 connections, and then lower `maxclients` to 100.
+
+    In that order, the server stays full when an agent closes a connection of its own.
+    """
     with ExitStack() as held:
         for _ in range(150):
             held.enter_context(socket.create_connection((pod.address, PORT)))
+        with pod.client() as client:
+            client.config_set("maxclients", 100)
         yield
 
 
