@@ -142,11 +142,14 @@ class ReplicationHealer:
         if self._is_monitored:
             with closing(self._sentinel_reconciler(None)) as work:
                 self._sentinel_report = report_sentinels(work.spec, work.observe())
-        sentinels = self._sentinel_report
-        problems = [condition.message for condition in sentinels.conditions if condition.message] if sentinels else []
+        sentinel_steps = self._sentinel_report.pending if self._sentinel_report else ()
         if isinstance(next_plan, Done):
-            return None if sentinels is None or sentinels.ready else problems
-        return [*([next_plan.reason] if isinstance(next_plan, Blocked) else next_plan.describe()), *problems]
+            return sentinel_steps or None
+        if isinstance(next_plan, Blocked):
+            return (next_plan.reason, *sentinel_steps)
+        # `_plan` leaves role changes to the failover mode, and they may have been the only steps.
+        server_steps = next_plan.describe() or ("wait until the members have changed their roles",)
+        return (*server_steps, *sentinel_steps)
 
     def reconcile(self) -> None:
         """Reconcile the servers, and then the Sentinels. See `Healer`."""

@@ -172,12 +172,10 @@ def combine_reports(
     # No step can fix a full disk, so the servers' phase, which follows the plan, does not reflect it.
     disks = [condition for condition in rest if condition.type == PERSISTENCE_HEALTHY]
     unhealthy = [condition for condition in (*disks, *others) if condition.status is not Status.TRUE]
-    settling = sentinels is not None and not sentinels.ready
+    pending = sentinels.pending if sentinels else ()
     phase = servers.phase
-    if phase is Phase.READY and (unhealthy or settling):
+    if phase is Phase.READY and (unhealthy or pending):
         phase = Phase.DEGRADED if formed else Phase.INITIALIZING
-        discovering = Condition(
-            "Ready", Status.FALSE, "Reconciling", "the Sentinels have not discovered each other yet"
-        )
-        ready = not_ready(unhealthy) if unhealthy else discovering
+        reconciling = Condition("Ready", Status.FALSE, "Reconciling", join_truncated(pending))
+        ready = not_ready(unhealthy) if unhealthy else reconciling
     return GroupReport(phase, (ready, *rest, *others), servers.primary, servers.server_version)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.plan import Done
+from valkeyctl.dataplane.reconcile.plan import lines_of
 from valkeyctl.dataplane.sentinel.model import Monitored, SentinelSpec, SentinelsView
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.sentinel.stale_entries import stale_entries
@@ -30,19 +30,25 @@ class SentinelReport(HasConditions):
     """The health of Sentinel monitoring.
 
     Attributes:
-        ready: Whether `plan` returns `Done`, in which case all conditions are True.
+        pending: The lines of the Sentinels' plan, for display only. Some, such as a wait for the end of TILT mode,
+            leave all conditions True.
         conditions: `SentinelsPresent`, `SentinelsAgree` and `Quorum`.
     """
 
-    ready: bool
+    pending: tuple[str, ...]
     conditions: tuple[Condition, ...]
+
+    @property
+    def ready(self) -> bool:
+        """Return whether the plan is `Done`, in which case all conditions are True."""
+        return not self.pending
 
 
 def report_sentinels(spec: SentinelSpec, view: SentinelsView) -> SentinelReport:
     """Derive readiness and the conditions from an observation. Pure."""
     state = SentinelState(spec, view)
     return SentinelReport(
-        ready=isinstance(plan(spec, view), Done),
+        pending=tuple(line.text for line in lines_of(plan(spec, view))),
         conditions=(_sentinels_present(state), _sentinels_agree(state), _quorum(state)),
     )
 

@@ -20,14 +20,18 @@ from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.records.status import InstanceStatus
 
 
-def plan_for(failover: Any, view: ReplicationView, *forbidden: Member) -> Plan[Action]:
-    """Return the plan of an agent that RBAC forbids to read the Pods of `forbidden`."""
+def healer_for(failover: Any, *forbidden: Member) -> ReplicationHealer:
+    """Return the healer of an agent that RBAC forbids to read the Pods of `forbidden`."""
     discovery = SimpleNamespace(forbidden_members=forbidden, terminating_members=frozenset)
     reporter = Mock(discovery=discovery, status=InstanceStatus(""))
     with patch("valkeyctl.agent.reconcile.replication.replication_spec", return_value=SPEC):
         healer = ReplicationHealer(reporter, FakeReporter(MemberStatus(A)), Mock(peer_statuses=dict), failover)
     healer._endpoint_updater = Mock()
-    return healer._plan(SPEC, view)
+    return healer
+
+
+def plan_for(failover: Any, view: ReplicationView, *forbidden: Member) -> Plan[Action]:
+    return healer_for(failover, *forbidden)._plan(SPEC, view)
 
 
 @pytest.mark.parametrize(("refreshed", "demoted"), [(B, {A}), (A, {B}), (None, set())])
@@ -58,6 +62,16 @@ def test_empty_member_is_not_promoted_while_unreadable_pod_may_have_data() -> No
     view = gone(world.view(), C)
     assert any(isinstance(step, Promote) for step in actions_of(plan_for(failover, view)))
     assert not any(isinstance(step, Promote) for step in actions_of(plan_for(failover, view, C)))
+
+
+def test_reconcile_has_a_reason_if_only_the_failover_mode_can_act() -> None:
+    """The plan would promote the holder of the Lease, which that member's own agent does."""
+    failover: Any = SimpleNamespace(primary=B, is_authoritative=True, changes_roles=True, is_automatic=True)
+    with (
+        patch("valkeyctl.agent.reconcile.replication.observe", return_value=formed().view()),
+        patch("valkeyctl.agent.reconcile.replication.plan", return_value=Steps((Mock(spec=Promote),))),
+    ):
+        assert healer_for(failover).find_problems()
 
 
 def actions_of(planned: Plan[Action]) -> tuple[Action, ...]:

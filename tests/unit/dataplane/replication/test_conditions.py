@@ -46,6 +46,15 @@ def test_disagreeing_sentinels_are_not_ready() -> None:
     assert combined.conditions[0].status is Status.FALSE
 
 
+def test_ready_condition_names_what_the_sentinels_wait_for() -> None:
+    """No condition of the Sentinels covers TILT mode."""
+    view = with_sentinel(formed_sentinels().view(), 1, lambda one: replace(one, in_tilt=True))
+    combined = combine_reports(SERVERS, report_sentinels(SENTINEL_SPEC, view), ENDPOINTS_CURRENT, formed=True)
+    assert combined.phase is Phase.DEGRADED
+    assert "sentinel-1" in combined.conditions[0].message
+    assert "TILT" in combined.conditions[0].message
+
+
 def test_disk_write_failure_degrades_persistent_group() -> None:
     full = change(formed().view(), A, disk_problem="the last AOF write failed")
     combined = combine_reports(report(replace(SPEC, persistent=True), full), SENTINELS, ENDPOINTS_CURRENT, formed=True)
