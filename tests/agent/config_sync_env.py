@@ -210,7 +210,10 @@ class SyncEnv:
         return self.pods[0]
 
     def start(self, config: Mapping[str, str]) -> None:
-        """Start the servers with these settings, and their sync threads."""
+        """Start the servers with these settings, and wait until their sync threads have applied the ConfigMap.
+
+        Before that, a manual change would be overwritten without being reported as drift.
+        """
         self.write_config_map(config)
         self.write_secret(self.password)
         self.write_system_secret(SYSTEM_PASSWORDS)
@@ -237,6 +240,7 @@ class SyncEnv:
             )
             pod.start()
             pod.start_sync(self.fake)
+        eventually(lambda: all("settings are up to date" in pod.log.getvalue() for pod in self.pods), lambda: self.logs)
 
     def write_config_map(
         self,

@@ -72,7 +72,6 @@ def test_rejected_change_is_reported_and_not_partly_applied(env: SyncEnv) -> Non
 @pytest.mark.core
 def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
     env.start({POLICY: "allkeys-lru"})
-    eventually(lambda: "settings are up to date" in env.logs)
     with env.pod.admin() as client:
         client.config_set(POLICY, "noeviction")
         client.config_set("cluster-allow-replica-migration", "yes")
@@ -94,7 +93,6 @@ def test_directives_of_a_pause_are_kept_until_it_ends(env: SyncEnv) -> None:
 
     publish(paused=True)
     env.start({})
-    eventually(lambda: "settings are up to date" in env.logs)
     for _ in range(3):  # Each repair of `primaryauth` proves one more drift check.
         with env.pod.admin() as client:
             client.config_set("primaryauth", "wrong")
@@ -112,7 +110,6 @@ def test_maxmemory_follows_the_actual_limit_of_the_container(env: SyncEnv) -> No
     limit_file.write_text(f"{100 << 20}\n")
     env.start({"maxmemory": "150mb"})
     assert env.pod.config_in_file("maxmemory") == env.pod.config_get("maxmemory") == str(70 << 20)
-    eventually(lambda: "up to date" in env.logs, lambda: env.logs)
     assert env.pod.config_get("maxmemory") == str(70 << 20)
     limit_file.write_text(f"{256 << 20}\n")
     eventually(lambda: env.pod.config_get("maxmemory") == str(150 << 20), lambda: env.logs)
