@@ -28,8 +28,9 @@ def test_reconcile_is_blocked_by_foreign_node_with_slots(version: str) -> None:
         other.start(Member(0, 0))
         cluster_helpers.run(fleet)
         foreign = other.servers[Member(0, 0)]
-        # Free the slots first. If both sides claimed them, the servers would resolve the conflict themselves.
-        fleet.execute(Member(1, 0), "CLUSTER", "DELSLOTSRANGE", 6000, 6010)
+        # Free the slots on every node, their owner first. A node that still had them would correct the foreign node.
+        for shard in (1, 0, 2):
+            fleet.execute(Member(shard, 0), "CLUSTER", "DELSLOTSRANGE", 6000, 6010)
         other.execute(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 6000, 6005)
         fleet.execute(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
         await_text(fleet, Member(1, 0), "connected 6000-6005")
