@@ -9,8 +9,9 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
@@ -18,12 +19,12 @@ from urllib.parse import parse_qs, urlsplit
 from tests.large_cluster.instance import Instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, formed, with_failed
 from tests.passwords import mount_secret
-from valkeyctl.agent.env import METRICS_PORT
+from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT, SELF_CHECK_PATH
 from valkeyctl.kube.labels import secret_name
 from valkeyctl.providers.bundle.archive import agent_bundle
 
-#: The watches of a scraped agent: the configuration, the two Secrets and the status.
-WATCHES = 4
+#: The watches of a scraped agent: its Pod, two Secrets, the settings, the desired state and two status ConfigMaps.
+WATCHES = 7
 #: The most observations that a reconcile keeps in memory: the first, the previous and the current one.
 OBSERVATIONS = 3
 TIMEOUT_S = 180.0
@@ -60,12 +61,10 @@ class AgentProcess:
         return len({(target.path, *parse_qs(target.query)["fieldSelector"]) for target in targets})
 
     def wait_until_idle(self) -> None:
-        """Scrape the metrics, and wait until the agent has loaded all its parts and started its watches."""
+        """Scrape the metrics, and wait for the watches and the self-check that the first scrape starts."""
         self._wait(lambda: "started for" in self.log.read_text())
-        connection = HTTPConnection(self.instance.servers.endpoint(self.instance.spec.members[0]).address, METRICS_PORT)
-        connection.request("GET", "/metrics")
-        connection.getresponse().read()
-        connection.close()
+        self._request("GET", METRICS_PORT, "/metrics")
+        self._request("POST", AGENT_PORT, SELF_CHECK_PATH)  # The response waits for a check that is running.
         self._wait(lambda: self.watches >= WATCHES)
 
     def lead_reconcile(self) -> None:
@@ -76,6 +75,14 @@ class AgentProcess:
         self._wait(lambda: servers.tables_sent >= first + OBSERVATIONS * (len(spec.members) - 1))
         servers.set_nodes(healthy)
         self._wait(lambda: "reconcile complete" in self.log.read_text())
+
+    def _request(self, method: str, port: int, path: str) -> None:
+        address = self.instance.servers.endpoint(self.instance.spec.members[0]).address
+        with closing(HTTPConnection(address, port, timeout=TIMEOUT_S)) as connection:
+            connection.request(method, path)
+            response = connection.getresponse()
+            body = response.read()
+        assert response.status == HTTPStatus.OK, body
 
     def _status_mib(self, name: str) -> float:
         (kib,) = re.findall(rf"^{name}:\s+(\d+) kB$", Path(f"/proc/{self.pid}/status").read_text(), re.MULTILINE)
