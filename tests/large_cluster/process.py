@@ -20,7 +20,9 @@ from tests.large_cluster.instance import Instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, formed, with_failed
 from tests.passwords import mount_secret
 from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT, SELF_CHECK_PATH
+from valkeyctl.dataplane.placement.tolerance import tolerance_in
 from valkeyctl.kube.labels import secret_name
+from valkeyctl.kube.records.status import read_status
 from valkeyctl.providers.bundle.archive import agent_bundle
 
 #: The watches of a scraped agent: its Pod, two Secrets, the settings, the desired state and two status ConfigMaps.
@@ -61,8 +63,8 @@ class AgentProcess:
         return len({(target.path, *parse_qs(target.query)["fieldSelector"]) for target in targets})
 
     def wait_until_idle(self) -> None:
-        """Scrape the metrics, and wait for the watches and the self-check that the first scrape starts."""
-        self._wait(lambda: "started for" in self.log.read_text())
+        """Wait for the placement check that follows a start, and for the watches and the self-check of a scrape."""
+        self._wait(self._has_checked_placement)
         self._request("GET", METRICS_PORT, "/metrics")
         self._request("POST", AGENT_PORT, SELF_CHECK_PATH)  # The response waits for a check that is running.
         self._wait(lambda: self.watches >= WATCHES)
@@ -75,6 +77,10 @@ class AgentProcess:
         self._wait(lambda: servers.tables_sent >= first + OBSERVATIONS * (len(spec.members) - 1))
         servers.set_nodes(healthy)
         self._wait(lambda: "reconcile complete" in self.log.read_text())
+
+    def _has_checked_placement(self) -> bool:
+        status = read_status(self.instance.api, NAMESPACE, INSTANCE)
+        return status is not None and bool(tolerance_in(status.conditions))
 
     def _request(self, method: str, port: int, path: str) -> None:
         address = self.instance.servers.endpoint(self.instance.spec.members[0]).address
