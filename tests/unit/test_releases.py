@@ -1,4 +1,7 @@
-"""The code still reads what every release wrote. Never edit a file in tests/releases to make these tests pass."""
+"""The code reads all that the previous release wrote, and the backups of every release.
+
+Never edit a sample in tests/releases to make these tests pass.
+"""
 
 import json
 from collections.abc import Iterator
@@ -34,7 +37,7 @@ def test_sample_is_read_and_written_back_without_loss(version: str, name: str) -
     assert set(leaves(sample)) - set(leaves(current.write(current.read(sample)))) == set()
 
 
-@pytest.mark.parametrize("version", RECORDED)
+@pytest.mark.parametrize("version", [one for one in RECORDED if not is_newer(UPGRADES_FROM, one)])
 def test_stack_configs_are_valid_and_no_name_is_gone(version: str) -> None:
     current = frozen_names(RECORDED[version]["configs"])
     for topic, names in RECORDED[version]["names"].items():

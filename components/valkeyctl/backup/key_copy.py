@@ -74,7 +74,7 @@ def copy_keys(source: ServerState, credentials: Credentials) -> Iterator[bytes]:
             for name in keys_by_database(source.info):
                 yield from _database(server, int(name.removeprefix("db")))
     except RejectedError as error:
-        # The agents of release 0.3 do not grant these commands, but a later snapshot may succeed.
+        # A server that is loading or busy rejects these commands, but a later snapshot may succeed.
         raise UnavailableError(f"cannot copy the keys of {endpoint.pod}", cause=error.cause) from error
     yield _EOF + _NO_CHECKSUM
 

@@ -75,11 +75,6 @@ class EndpointSlices:
         return str((self.rw or self.base)["metadata"]["resourceVersion"])
 
     @property
-    def uses_owners(self) -> bool:
-        """Whether Pods own the slices. If not, as in release 0.2, the base slice has all addresses of `-ro`."""
-        return LAST_PRIMARY_ANNOTATION in _annotations(self.base)
-
-    @property
     def last_primary(self) -> str:
         """The Pod to which `-rw` points, or pointed until that Pod was deleted. It is "" if there is none."""
         return next(iter(pods_in(self.rw or {})), "") or _annotations(self.base).get(LAST_PRIMARY_ANNOTATION, "")
@@ -158,9 +153,9 @@ def changed_slices(current: EndpointSlices, service: str, endpoints: Sequence[En
     is_rw = service == primary_service_name(current.instance)
     existing = {one["metadata"]["name"]: one for one in ([current.rw] if is_rw else current.ro) if one}
     layout: dict[str, Sequence[Endpoint]] = {service: endpoints}
-    if current.uses_owners and not is_rw:
+    if not is_rw:
         layout = {**{reader_slice_name(current.instance, one.member): (one,) for one in endpoints}, service: ()}
-    elif is_rw and not endpoints:
+    elif not endpoints:
         layout = {}
     changes: dict[str, Object | None] = {}
     for name, members in layout.items():
@@ -190,7 +185,7 @@ def update_slices(api: Api, current: EndpointSlices, desired: DesiredEndpoints) 
             else:
                 write_slice(api, body)
         lines.append(f"{service}: {', '.join(str(endpoint.member) for endpoint in endpoints) or 'no endpoints'}")
-    if desired.rw is not None and current.uses_owners:
+    if desired.rw is not None:
         _record_primary(api, current, desired.rw[0].pod if desired.rw else "")
     return tuple(lines)
 
@@ -234,29 +229,13 @@ def dry_run_write(api: Api, namespace: str, instance: str) -> None:
             return
 
 
-def upgrade_slices(api: Api, namespace: str, instance: str) -> bool:
-    """Adapt the slices of earlier releases, and return whether the next write converts some of 0.2. Raises KubeError.
-
-    Idempotent. No earlier agent may remain. One of 0.2 would replace the address in a slice, but keep the owner. One
-    of 0.3 would create slices without `NO_BACKUP_LABELS`, and the admission policy lets no agent add a label later.
-    """
-    current = read_endpoints(api, namespace, instance)
-    for name, one in current.others.items():
-        if not NO_BACKUP_LABELS.items() <= one["metadata"]["labels"].items():
-            with suppress(ApiNotFoundError):
-                api.merge(slice_path(namespace, name), {"metadata": {"labels": NO_BACKUP_LABELS}})
-    if not current.uses_owners:
-        _record_primary(api, current, current.last_primary)
-    return not current.uses_owners
-
-
 def withdraw_former_address(api: Api, namespace: str, instance: str, local: Endpoint) -> None:
     """Empty the slices that list the Pod of `local` at another address. Idempotent. Raises KubeError.
 
     A Pod gets a new address with a new sandbox, as after a reboot, and Kubernetes then keeps the slices that it owns.
     """
     current = read_endpoints(api, namespace, instance)
-    for one in current.others.values() if current.uses_owners else ():
+    for one in current.others.values():
         if pods_in(one) == (local.pod,) and one["endpoints"][0]["addresses"] != [local.address]:
             write_slice(api, {**one, "endpoints": []})
 
@@ -328,8 +307,7 @@ def _with_endpoints(endpoint_slice: Object, endpoints: Sequence[Endpoint], curre
         zones |= {(endpoint.address, endpoint.node_name): endpoint.zone for endpoint in endpoints if endpoint.zone}
         members = [_in_zone(entry, zones.get(_location(entry), "")) for entry in members]
     ports = [{"name": PORT_NAME, "port": endpoint.port, "protocol": "TCP"} for endpoint in endpoints[:1]]
-    pods = endpoints if current.uses_owners else ()
-    owners = [{"apiVersion": "v1", "kind": "Pod", "name": one.pod, "uid": one.uid} for one in pods if one.uid]
+    owners = [{"apiVersion": "v1", "kind": "Pod", "name": one.pod, "uid": one.uid} for one in endpoints if one.uid]
     has_owners = _matches(metadata.get("ownerReferences") or [], owners)
     if has_owners and _matches(entries, members) and _matches(endpoint_slice.get("ports") or [], ports):
         return None

@@ -85,7 +85,7 @@ SERVICE_LABEL = "kubernetes.io/service-name"
 MANAGED_LABEL = "endpointslice.kubernetes.io/managed-by"
 #: On an EndpointSlice: "true" if its endpoints must have zone hints.
 ZONE_HINTS_ANNOTATION = "valkeyctl/zone-hints"
-#: On the EndpointSlice `<instance>-ro`: the last Pod behind `-rw`, or "". Release 0.2 does not set it.
+#: On the EndpointSlice `<instance>-ro`: the last Pod behind `-rw`, or "".
 LAST_PRIMARY_ANNOTATION = "valkeyctl/last-primary"
 #: On a system Secret: the last `auth.rotate` token that was applied.
 ROTATED_ANNOTATION = "valkeyctl/rotated"

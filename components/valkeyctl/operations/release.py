@@ -35,6 +35,4 @@ def release_after_update(recorded: str, *, paused: bool) -> str:
 
     A paused instance has not run this release, so the previous one must stay able to resume it.
     """
-    if not paused or not recorded:
-        return VERSION
-    return UPGRADES_FROM if is_newer(UPGRADES_FROM, recorded) else recorded
+    return recorded if paused and recorded else VERSION

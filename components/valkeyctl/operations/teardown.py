@@ -280,7 +280,7 @@ def read_retained_state(api: Api, namespace: str, claims: Sequence[str]) -> Mapp
 def clear_endpoints(api: Api, ref: InstanceRef, status: InstanceStatus) -> InstanceStatus:
     """Empty the EndpointSlices of a group whose Pods are gone, and return the status with its last primary. Idempotent.
 
-    Kubernetes has done so already, unless release 0.2 wrote them. The primary is recorded first, because the
+    The garbage collector may not have deleted them yet. The primary is recorded first, because the
     EndpointSlices may be the only record of it, and resuming needs it. Raises KubeError.
     """
     if primary := last_primary(api, ref.namespace, ref.instance):

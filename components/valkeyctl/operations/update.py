@@ -156,7 +156,6 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         try_new_release(release, updater, context)
         context.check_interrupted()
         release = publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
-        updater.complete_upgrade()
         secret_distribution.write(topology.desired, context.api, engine)
         if bootstrap.is_due:
             # From the first key on, the agents must protect the data as they do in any formed instance.

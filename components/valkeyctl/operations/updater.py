@@ -229,9 +229,6 @@ class Updater(Operation, ABC, Generic[SpecT]):
         """Publish the members' zones to clients. `zones` is the result of `record_zones`."""
         set_server_zones(self.session, zones, self)
 
-    def complete_upgrade(self) -> None:
-        """Enable what the previous release would mishandle. Called after the instance has recorded this release."""
-
     @abstractmethod
     def finish(self) -> UpdateResult:
         """Return the final state after `reconcile` has succeeded. A further call observes the instance again."""

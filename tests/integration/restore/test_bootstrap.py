@@ -350,7 +350,7 @@ def test_report_of_another_job_does_not_change_what_was_previewed(
         assert (damaged.keys, len(damaged.safety_backups), damaged.state) == (FILLED + 1, 1, "Complete")
 
 
-def test_restore_that_release_0_2_began_resumes_with_consent(
+def test_restore_without_a_record_of_the_discard_resumes_with_consent(
     stage: Stage, origin: Servers, during_copy: DuringCopy, capsys: Capture
 ) -> None:
     fail_halfway(stage, origin, during_copy)

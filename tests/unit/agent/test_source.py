@@ -174,7 +174,6 @@ def replica(ordinal: int, offset: int | None, **changes: Any) -> MemberStatus:
         pytest.param(replica(1, 80), replica(0, 90, is_designated=True, stopping=True), True, 1, id="rollout"),
         pytest.param(replica(1, 90), replica(0, 90, linked=True, upstream=Member(0, 1)), True, 1, id="former primary"),
         pytest.param(replica(0, 90), replica(1, 80, role=Role.PRIMARY), True, None, id="primary"),
-        pytest.param(replica(1, None), replica(0, 90, linked=True), True, 0, id="agent of release 0.1"),
     ],
 )
 def test_choice_of_the_designated_replica(

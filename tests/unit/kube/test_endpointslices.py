@@ -17,11 +17,9 @@ from valkeyctl.kube.endpointslices import (
     read_endpoints,
     slice_path,
     update_slices,
-    upgrade_slices,
     withdraw_former_address,
     write_endpoints,
 )
-from valkeyctl.kube.labels import LAST_PRIMARY_ANNOTATION
 
 OWNER, GROUP = "acme/valkey/prod/t", ("valkey", "t")
 RW, RO = slice_path("valkey", "t-rw"), slice_path("valkey", "t-ro")
@@ -89,21 +87,6 @@ def test_suspended_writer_cannot_replace_a_later_primary(fake: FakeApi, api: Api
     assert services(fake) == ((C.pod,), (C.pod,))
 
 
-@pytest.mark.usefixtures("routed")
-def test_slices_keep_the_previous_layout_until_owners_are_enabled(fake: FakeApi, api: Api) -> None:
-    api.merge(RO, {"metadata": {"annotations": {LAST_PRIMARY_ANNOTATION: None}}})
-    route(api, B, A, C)
-    assert [path for path in fake.objects if "endpointslices" in path] == [RO, RW]
-    assert not fake.objects[RW]["metadata"]["ownerReferences"]
-    served = set[tuple[tuple[str, ...], frozenset[str]]]()
-    fake.fault = lambda _method, _path: served.add((services(fake)[0], frozenset(services(fake)[1])))
-    assert [upgrade_slices(api, *GROUP) for _ in range(2)] == [True, False]
-    route(api, B, A, C)
-    assert read_endpoints(api, *GROUP).base["endpoints"] == []
-    assert served == {((B.pod,), frozenset({A.pod, C.pod}))}, "the conversion changes no Service"
-    assert fake.objects[RW]["metadata"]["ownerReferences"][0]["uid"] == B.uid
-
-
 @pytest.mark.parametrize("family", ["", "IPv6"])
 def test_slices_get_the_given_ip_family_or_that_of_the_service(fake: FakeApi, api: Api, family: str) -> None:
     with pytest.raises(ApiNotFoundError):
@@ -124,22 +107,20 @@ def test_only_requested_hints_are_written(fake: FakeApi, api: Api, *, zone_hints
     assert hints == [None, {"forZones": [{"name": "north"}]} if zone_hints else None]
 
 
-def test_writer_without_zones_keeps_a_hint_through_an_upgrade_until_the_pod_moves(fake: FakeApi, api: Api) -> None:
+def test_writer_without_zones_keeps_a_hint_until_the_pod_moves(fake: FakeApi, api: Api) -> None:
     def write(*replicas: Endpoint) -> list[str | None]:
         route(api, A, *replicas)
         return [entry.get("zone") for entry in fake.endpoints("t-ro")]
 
     ensure_endpoints(api, *GROUP, OWNER, architecture="replica", zone_hints=True)
     replica = replace(B, node_name="node1")
-    api.merge(RO, {"metadata": {"annotations": {LAST_PRIMARY_ANNOTATION: None}}})
     assert write(replace(replica, zone="north")) == ["north"]
-    upgrade_slices(api, *GROUP)
     assert write(replica, C) == ["north", None]
     assert write(replace(replica, node_name="node2"), C) == [None, None]
 
 
 @pytest.mark.usefixtures("routed")
-def test_slices_with_addresses_are_excluded_from_backups_also_after_an_upgrade(fake: FakeApi, api: Api) -> None:
+def test_slices_with_addresses_are_excluded_from_backups(fake: FakeApi, api: Api) -> None:
     label = "velero.io/exclude-from-backup"
 
     def backed_up() -> list[str]:
@@ -148,8 +129,3 @@ def test_slices_with_addresses_are_excluded_from_backups_also_after_an_upgrade(f
 
     assert backed_up() == ["t-ro"]
     assert not fake.objects[RO]["endpoints"]
-    del fake.objects[RW]["metadata"]["labels"][label]
-    version = fake.now
-    upgrade_slices(api, *GROUP)
-    assert backed_up() == ["t-ro"]
-    assert fake.now == version + 1

@@ -76,12 +76,6 @@ def with_limit(mebibytes: int, config: dict[str, str] | None = None) -> dict[str
                 "apply live: maxmemory 179 MiB -> unlimited",
             ],
         ),
-        (with_limit(256) | {"memory_limit": None}, with_limit(256), []),  # The state of release 0.2.
-        (
-            with_limit(256) | {"memory_limit": None},
-            with_limit(256, {"maxmemory": str(100 * MIB)}),
-            ["apply live: maxmemory 179 MiB -> 100 MiB"],
-        ),
         # The value is hidden because it may be a secret seed.
         (
             with_settings(None, {"hash-seed": "a"}),

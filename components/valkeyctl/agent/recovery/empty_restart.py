@@ -141,7 +141,7 @@ class EmptyRestartReporter:
 def _had_keys(status: InstanceStatus, shard: int, before: float) -> bool:
     """Return whether the shard had keys before the Unix time `before`, at which the local server had no data.
 
-    The primary of release 0.3 leaves no record. The last backup and the shard's age then decide.
+    A primary that could not write the status leaves no record. The last backup and the shard's age then decide.
     """
     if (recorded := status.contents.get(shard)) is not None:
         return recorded.has_keys

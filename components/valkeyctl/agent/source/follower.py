@@ -41,8 +41,7 @@ def designated_replica(me: MemberStatus, peers: Mapping[Member, MemberStatus], *
     running = [status for status in peers.values() if status.running and not status.stopping]
     if any(status.is_primary for status in (me, *peers.values())):
         return None
-    # An agent of release 0.1 does not report `is_designated`.
-    attached = [one for one in (me, *running) if one.is_designated or (one.linked and one.upstream is None)]
+    attached = [one for one in (me, *running) if one.is_designated]
     if attached:
         return max(
             attached, key=lambda one: (one.linked, one.data.kind is not DataKind.NONE, -one.member.ordinal)

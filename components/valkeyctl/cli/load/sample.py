@@ -58,14 +58,14 @@ class ServerSample:
 
     Attributes:
         info: The `INFO` fields.
-        slow: The latest slow commands, or None if ACL rules deny them.
+        slow: The latest slow commands.
         keys: The number of keys in each slot.
         cpu_s: The time spent on each slot's commands. It is empty without `cluster-slot-stats-enabled`.
     """
 
     info: Mapping[str, str]
     io_threads: int
-    slow: Sequence[SlowCommand] | None
+    slow: Sequence[SlowCommand]
     keys: Mapping[int, int] = field(default_factory=dict[int, int])
     cpu_s: Mapping[int, float] = field(default_factory=dict[int, float])
 
@@ -125,17 +125,15 @@ def take_sample(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]) -> S
 
 
 def _query_server(client: Client) -> ServerSample:
-    *replies, log = client.execute([("INFO",), ("CONFIG", "GET", "io-threads"), ("SLOWLOG", "GET", _SLOW_COMMANDS)])
-    fields, config = raise_errors(replies)
+    replies = client.execute([("INFO",), ("CONFIG", "GET", "io-threads"), ("SLOWLOG", "GET", _SLOW_COMMANDS)])
+    fields, config, log = raise_errors(replies)
     info = parse_info(fields)
-    slow = None
-    if isinstance(log, list):  # The ACL rules of release 0.2 deny the command.
-        pod = client.endpoint.pod
-        now = int(info["server_time_usec"]) // 10**6
-        slow = [
-            SlowCommand(pod, used / 1e6, now - at, repr(b" ".join(words))[2:-1])
-            for _, at, used, words, *_ in cast("list[list[Any]]", log)
-        ]
+    pod = client.endpoint.pod
+    now = int(info["server_time_usec"]) // 10**6
+    slow = [
+        SlowCommand(pod, used / 1e6, now - at, repr(b" ".join(words))[2:-1])
+        for _, at, used, words, *_ in cast("list[list[Any]]", log)
+    ]
     slots = dict(_slot_stats(client)) if info["cluster_enabled"] == "1" and info["role"] == "master" else {}
     return ServerSample(
         info,

@@ -104,7 +104,7 @@ class Top:
         slow = (
             entry if self.arguments else replace(entry, command=entry.command.partition(" ")[0])
             for server in now.servers.values()
-            for entry in server.slow or ()
+            for entry in server.slow
             if entry.age_seconds < _SLOW_LOG_AGE_S
         )
         slowest = heapq.nlargest(_SHOWN, slow, key=lambda entry: entry.seconds)
@@ -132,8 +132,6 @@ class Top:
             yield f"One shard has {max(data) / mean:.1f} times the mean data. `valkeyctl rebalance` can even that out."
         if any(server.keys and not server.cpu_s for server in now.servers.values()):
             yield f"To rank slots by CPU time instead of keys, set {SLOT_STATS_SETTING}."
-        if any(server.slow is None for server in now.servers.values()):
-            yield "Some servers deny `SLOWLOG GET`. Run `pulumi up` with this release to see their slow commands."
 
 
 def _cpu_request(pod: Object) -> float:

@@ -1,7 +1,7 @@
 """The size of a server Pod, which is the CPU and memory of its server container, and its part in a revision. Pure.
 
 The revision of a server Pod is `<base>+<size>`. Pods with the same base differ only in size, so a resize turns one into
-the other (ADR 33). Sentinels, and the servers of releases before 0.4, have a revision without a base.
+the other (ADR 33). Sentinels have a revision without a base.
 """
 
 from __future__ import annotations

@@ -92,7 +92,7 @@ class SentinelConfig:
         ids: Their fixed Sentinel IDs, by ordinal.
         credentials: The credentials for authenticating to the Sentinels.
         monitor_as: The credentials with which they authenticate to the servers. None means the instance's.
-        any_quorum: A quorum below a majority is intentional. Only releases up to 0.2.1 check this again.
+        any_quorum: A quorum below a majority is intentional.
         own: The Sentinels belong to this instance.
     """
 
@@ -249,7 +249,7 @@ class DesiredState:
         warnings: The settings that are honored although they are unsafe, as a map from condition reason to message.
         formed: The instance has been Ready before.
         has_temporary_replica: The members with ordinal 1 exist only for the duration of a rollout.
-        has_extra_copy: The same for `EXTRA_ORDINAL`. Agents of release 0.3 drop this field from the status.
+        has_extra_copy: The same for `EXTRA_ORDINAL`.
         release: The last release whose rollout completed, or "" if unknown. A feature that needs the agents of release
             X must stay off while `is_newer(X, release)`.
         external: The addresses of the Services for outside clients, by the Service's name without the instance prefix,

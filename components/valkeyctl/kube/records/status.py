@@ -49,7 +49,7 @@ _MAX_STEPS_KEPT = 100
 _CONTENTS_KEY = re.compile(r"contents\.s([0-9]+)")
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.
 ORIGINAL_STATUS: Mapping[str, str] = {"original": "true"}
-#: Release 0.2 wrote these to the status, where they count until a Job writes them again.
+#: The keys that the Jobs report in their own ConfigMap.
 _BACKUP_KEYS = ("lastBackup", "heldBackups", "lastVerification")
 
 T = TypeVar("T")

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, moved
-from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MAXMEMORY_CLIENTS, MIB, MemoryBudget
+from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.pods.size import differs_only_in_size
@@ -47,8 +47,7 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     live = {name for name in changed if name in (live_after if name in new else live_before)}
     hidden = {_VERSION_DEPENDENT_DIRECTIVE}
     limit = news.get("memory_limit")
-    # The state of release 0.2 has no limit, so only a directive that follows it shows whether it changes.
-    limit_changes = olds.get("memory_limit") != limit and (olds.get("memory_limit") or MAXMEMORY_CLIENTS in live)
+    limit_changes = olds.get("memory_limit") != limit
     if limit_changes:
         previous = f" from {_mebibytes(olds['memory_limit'])}" if olds.get("memory_limit") else ""
         yield f"change the memory limit{previous} to {_mebibytes(limit)}; the limits of client buffers follow it"

@@ -28,7 +28,7 @@ class SwitchoverDelegate:
     _unresponsive_pods: set[str] = field(default_factory=set[str])
 
     def run(self, planned: PlannedSwitchover, primary: PooledServer) -> bool:
-        """Let the agent of `primary` switch over. Return False if it is down, refuses, or is of release 0.3.
+        """Let the agent of `primary` switch over. Return False if it is down or refuses.
 
         Raises:
             ReplyError: The agent's attempt has failed.

@@ -24,7 +24,7 @@ from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, SecretMissingError
-from valkeyctl.kube.endpointslices import ensure_endpoints, upgrade_slices, write_endpoints, write_slice
+from valkeyctl.kube.endpointslices import ensure_endpoints, write_endpoints, write_slice
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -428,7 +428,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             poll.until(lambda: all(pod.reason != TERMINATING for pod in read_pod_states(discovery, leaving)))
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:
-        """Also add, correct or remove the zone hints. This follows the rollout, because agents of 0.1 drop them."""
+        """Also add, correct or remove the zone hints."""
         super().apply_zones(zones)
         for attempt in range(ENDPOINT_WRITE_ATTEMPTS):
             if not (changed := changed_zone_hints(self.session, zones)):
@@ -441,11 +441,6 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
                     raise
         if warning := zone_hints_warning(self.session, zones):
             self.warn(warning)
-
-    def complete_upgrade(self) -> None:
-        """Convert the EndpointSlices of earlier releases. New ones inherit the switch for zone hints."""
-        if upgrade_slices(self.session.api, self._ref.namespace, self._ref.instance):
-            self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
 
     def check_interrupted(self) -> None:
         """Raise if the update is interrupted or a Pod is stuck."""
