@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from fnmatch import fnmatchcase
+from functools import cached_property
 from typing import Any, Final
 
 
@@ -61,7 +62,7 @@ class Resource:
     aliases: Sequence[str] = ()
     retained: bool = False
 
-    @property
+    @cached_property
     def kind(self) -> str:
         """The last part of the type token, such as `StatefulSet`. For a custom resource, `<kind>.<group>`."""
         module, _, kind = self.type.rpartition(":")
@@ -69,12 +70,12 @@ class Resource:
         is_custom = self.is_kubernetes and "." in group and not group.endswith(("k8s.io", "helm.sh"))
         return f"{kind}.{group}" if is_custom else kind
 
-    @property
+    @cached_property
     def is_kubernetes(self) -> bool:
         """Whether this is a Kubernetes object rather than a provider, a component or a dynamic resource."""
         return self.type.startswith("kubernetes:") and self.type.count(":") == 2
 
-    @property
+    @cached_property
     def is_from_component(self) -> bool:
         """Whether this is a `valkey:` component, one of its descendants, or a `valkey:` dynamic resource."""
         types = self.urn.split("::")[2] if self.urn.count("::") >= 3 else ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any
 
 from .model import Resource
@@ -50,7 +51,7 @@ def sentinel_containers(resource: Resource) -> list[Container]:
 
 def server_container(resource: Resource) -> Any:
     """Return the spec of the first data container, or else of the first Sentinel container, or None."""
-    found = [*data_containers(resource), *sentinel_containers(resource)]
+    found = data_containers(resource) or sentinel_containers(resource)
     return found[0].spec if found else None
 
 
@@ -70,12 +71,16 @@ def runs_server(container: Any) -> bool:
 
     Exporters, operators and containers that run a tool from the server's image do not count.
     """
-    words = command_of(container)
+    return _is_server(as_str(at(container, "image")), tuple(command_of(container)))
+
+
+@lru_cache  # Every rule checks every container, and searching a long script is slow.
+def _is_server(image: str, words: tuple[str, ...]) -> bool:
     # Match only the program, not an argument as in `--server-image valkey-server`.
     by_command = _AS_COMMAND.match(" ".join(words)) or any(
         _IN_SCRIPT.search(word) for word in words if _is_script(word)
     )
-    by_image = _SERVER_IMAGE.fullmatch(parse_image(as_str(at(container, "image"))).basename) and not _is_tool(words)
+    by_image = _SERVER_IMAGE.fullmatch(parse_image(image).basename) and not _is_tool(words)
     return bool(by_command or by_image)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from fnmatch import fnmatchcase
+from functools import cache
 
 from valkeyctl.dataplane.model import CLIENT_PORT
 
@@ -167,6 +168,7 @@ RESERVED_FOR_REPLICATION: tuple[tuple[str, str], ...] = (
 )
 
 
+@cache
 def reserved_reason(name: str, *, cluster: bool = True) -> str:
     """Return why `config` cannot set `name`, or "" if it can. `cluster` is whether the servers run in cluster mode."""
     table = RESERVED if cluster else (*RESERVED_FOR_REPLICATION, *RESERVED)

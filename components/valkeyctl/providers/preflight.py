@@ -293,8 +293,13 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
 
         `workload` is the name under which the template is in `pod_templates` or `job_templates`.
         """
-        both = pulumi.Output.all(template, _detached(self.mutations))
-        return both.apply(lambda known: with_mutations(workload, known[0], known[1]))
+
+        def mutate(mutations: Mapping[str, Any] | None) -> pulumi.Input[T]:
+            if not mutations:
+                return template  # `Output.all` is slow: it creates an Output for every key and value.
+            return pulumi.Output.all(template).apply(lambda known: with_mutations(workload, known[0], mutations))
+
+        return _detached(self.mutations).apply(mutate)
 
     def restricts_endpoints(self) -> pulumi.Output[bool]:
         """Return `restricted_endpoints`, for use in the inputs of an object."""
