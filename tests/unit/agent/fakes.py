@@ -197,7 +197,7 @@ class Running:
 
     def __exit__(self, *_: object) -> None:
         self.stopping.set()
-        self._thread.join(10)
+        self._thread.join(TIMEOUT_S)
         assert not self._thread.is_alive()
         assert self._failure is None, self._failure
 

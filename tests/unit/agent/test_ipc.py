@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.ipc import IpcChannel
 
 START = Path(__file__).resolve().parents[3] / "components" / "valkey_components" / "scripts" / "start.sh"
@@ -33,7 +34,7 @@ class Container:
         self._processes.append(process)
         return process
 
-    def starts(self, count: int, within_s: float = 10.0) -> bool:
+    def starts(self, count: int, within_s: float = TIMEOUT_S) -> bool:
         """Return whether the server was started `count` times within `within_s` seconds."""
         deadline = time.monotonic() + within_s
         while time.monotonic() < deadline:
@@ -45,7 +46,7 @@ class Container:
     def stop(self) -> None:
         for process in self._processes:
             process.kill()
-            process.wait(10)
+            process.wait(TIMEOUT_S)
 
     def _started(self) -> list[str]:
         file = self._run / "started"
@@ -66,7 +67,7 @@ def container(run: Path) -> Iterator[Container]:
 
 def next_token(channel: IpcChannel, before: str = "") -> str:
     """Wait for a request other than `before`, and return its token."""
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + TIMEOUT_S
     while not (token := channel.pending_token()) or token == before:
         assert time.monotonic() < deadline
         channel.wait(0.1)
@@ -113,7 +114,7 @@ def test_refusal_exits_container_with_reason(run: Path, container: Container) ->
     channel = IpcChannel(run / "start")
     process = container.start()
     channel.answer(next_token(channel), "the password is empty: /etc/valkey-secret/password")
-    assert process.wait(10) == 1
+    assert process.wait(TIMEOUT_S) == 1
     assert process.stderr is not None
     assert process.stderr.read() == "start.sh: the password is empty: /etc/valkey-secret/password\n"
     assert not (run / "started").exists()
@@ -125,7 +126,7 @@ def test_waiting_container_exits_on_sigterm(run: Path, container: Container) -> 
     next_token(channel)
     time.sleep(0.2)
     process.terminate()
-    assert process.wait(10) == 143
+    assert process.wait(TIMEOUT_S) == 143
 
 
 def test_channel_is_private_to_its_user_and_group(run: Path) -> None:

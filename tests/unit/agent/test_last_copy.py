@@ -11,6 +11,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from tests.timeouts import LONG_WAIT_S
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.pod_builders import deployment, deployment_pod, pod
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, Environment
@@ -257,7 +258,7 @@ def test_initially_unresponsive_primary_still_waits(
     kubernetes: FakeKubernetes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The server may be forking for a full sync."""
-    monkeypatch.setattr(last_copy, "UNRESPONSIVE_S", 5.0)
+    monkeypatch.setattr(last_copy, "UNRESPONSIVE_S", LONG_WAIT_S)
     assert count_polls(kubernetes, (), NO_REPLICAS, with_replica("10.0.0.2")) == 3
 
 

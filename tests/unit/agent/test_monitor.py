@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.readiness.probes import DRAINED_S, Readiness
@@ -47,7 +48,7 @@ class Harness:
     def _answer(self, request: bytes) -> bytes:
         return self.auth_reply if b"AUTH" in request or b"NO-EVICT" in request else self.reply
 
-    def until(self, condition: Callable[[ServerState], bool], within_s: float = 10.0) -> ServerState:
+    def until(self, condition: Callable[[ServerState], bool], within_s: float = TIMEOUT_S) -> ServerState:
         deadline = time.monotonic() + within_s
         state = self.poller.state
         while not condition(state):
@@ -63,15 +64,15 @@ def harness() -> Iterator[Harness]:
     yield made
     made.stopping.set()
     made.poller.request_poll()
-    made.thread.join(10)
+    made.thread.join(TIMEOUT_S)
     made.server.close()
     assert not made.thread.is_alive()
 
 
 def test_server_exit_is_detected_immediately(harness: Harness) -> None:
     harness.until(lambda state: state.serving)
-    harness.poller._query = replace(harness.poller._query, idle_interval_s=30.0)
-    harness.poller.refresh(5.0)
+    harness.poller._query = replace(harness.poller._query, idle_interval_s=LONG_WAIT_S)
+    harness.poller.refresh(TIMEOUT_S)
     harness.server.end()
     state = harness.until(lambda state: state.phase is ServerPhase.DOWN)  # Long before the next poll is due.
     assert harness.seen[-1].phase is ServerPhase.DOWN

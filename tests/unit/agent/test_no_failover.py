@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 
+from tests.timeouts import TIMEOUT_S
 from tests.unit.agent.fakes import FakeMonitor, eventually, fake_local
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown, failover_disabled
@@ -25,7 +26,7 @@ NO = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$2\r\nno\r\n"
 )
 def test_failover_disabled_reads_config(answer: bytes, disabled: bool) -> None:  # noqa: FBT001
     server = Scripted(lambda _: answer)
-    with ServerConnection("127.0.0.1", server.port, 5.0) as link:
+    with ServerConnection("127.0.0.1", server.port, TIMEOUT_S) as link:
         assert failover_disabled(link) is disabled
 
 
@@ -38,9 +39,9 @@ def test_switchover_skips_replica_with_failover_disabled(answer: bytes, attempte
         ServerPhase.SERVING,
         info=b"role:master\r\nslave0:ip=127.0.0.1,port=%d,state=online,offset=1,lag=0\r\n" % replica.port,
     )
-    connect_to = partial(ServerConnection, timeout_s=5.0)
+    connect_to = partial(ServerConnection, timeout_s=TIMEOUT_S)
     local = fake_local(monitor=monitor, connect=None, connect_to=connect_to, log=Log(to=log))
-    ClusterShutdown(local).switch_over(SwitchoverRequest(time.monotonic() + 5.0))
+    ClusterShutdown(local).switch_over(SwitchoverRequest(time.monotonic() + TIMEOUT_S))
     eventually(lambda: bool(replica.received))
     assert (b"FAILOVER" in b"".join(replica.received)) is attempted
     assert ("cluster-replica-no-failover" in log.getvalue()) is not attempted

@@ -28,6 +28,7 @@ from tests.unit.agent.fakes import (
     promoted_status,
     replica_status,
 )
+from tests.unit.clock import Clock
 from valkeyctl.agent.env import SOCKET
 from valkeyctl.agent.files import replace_file
 from valkeyctl.agent.local_member import GUARANTEE_FILE, GUARANTEE_S, LocalMember
@@ -137,6 +138,7 @@ def test_replica_with_newer_data_is_awaited_after_its_agent_stops_replying(
     )
     with harness.running():
         harness.request("t1")
+        eventually(lambda: len(harness.peers.queries) > 1)
         time.sleep(1.5 * harness.timeouts.absent_s)
         harness.statuses.clear()
         time.sleep(1.5 * STATUS_MAX_AGE_S)
@@ -153,17 +155,22 @@ def test_replica_with_newer_data_is_awaited_after_its_agent_stops_replying(
 def test_start_waits_until_guarantee_expires(tmp_path: Path, peer: MemberStatus, *, is_restarted: bool) -> None:
     """A peer without a node ID may turn out to be a replica. The gate then decides again, and finds it promoted."""
     harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(primary_id=OTHER_ID)})
-    guaranteed_at = time.monotonic()
+    clock = Clock()
+    clock.now = time.monotonic()
     assert harness.status_for(primary_status(), peer).held
     if is_restarted:
         harness.new_gate()
+    harness.failsafe._now = clock.monotonic
     with harness.running():
         harness.request("t1")
         eventually(lambda: not harness.failsafe.held)
-        assert harness.permit == "", "the start is intended but not permitted yet"
         harness.statuses[OTHER] = promoted_status()
+        clock.sleep(0.9 * GUARANTEE_S)
+        queries = len(harness.peers.queries)
+        eventually(lambda: len(harness.peers.queries) > queries)
+        assert harness.permit == "", "the start is intended but not permitted yet"
+        clock.now = time.monotonic() + GUARANTEE_S
         eventually(lambda: harness.permit == "t1")
-        assert time.monotonic() - guaranteed_at >= GUARANTEE_S
     assert "s0-1 now owns its slots" in harness.log.getvalue()
 
 

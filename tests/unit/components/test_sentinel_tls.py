@@ -1,15 +1,16 @@
 """Tests of `sentinel_tls.sh`, which restarts a Sentinel after a certificate renewal."""
 
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.timeouts import TIMEOUT_S, wait_until
+
 SCRIPT = Path(__file__).parents[3] / "components" / "valkey_components" / "scripts" / "sentinel_tls.sh"
-#: The period in which each ordinal gets one restart window.
-PERIOD_S = 5.0
+#: The restart slots of a cycle. The fake `date` advances by one slot with each poll.
+SLOTS = 5
 
 
 class Pod:
@@ -22,21 +23,22 @@ class Pod:
         self.answer.write_text("PONG")
         (folder / "sentinel.conf").write_text("sentinel myid 1\nsentinel monitor a.b a-s0-0.a.svc 6379 2\n")
         programs = {
-            "start": f"echo started >>{self.starts}; exec sleep 60",
+            "start": f"echo started >>{self.starts}; exec /bin/sleep 300",
+            "sleep": f"echo >>{folder}/polls; exec /bin/sleep 0.02",
+            "date": f"wc -l <{folder}/polls",
             "cli": f'case "$*" in *--insecure*) echo PONG ;; *) cat {self.answer} ;; esac',
         }
         for name, text in programs.items():
             (folder / name).write_text(f"#!/bin/sh\n{text}\n")
             (folder / name).chmod(0o755)
         environment = {
-            "PATH": "/usr/bin:/bin",
+            "PATH": f"{folder}:/usr/bin:/bin",
             "POD_NAME": "a-sentinel-0",
             "VALKEY_TLS": str(folder / "tls"),
             "VALKEY_DATA": str(folder),
             "VALKEY_START": str(folder / "start"),
             "VALKEY_CLI": str(folder / "cli"),
             "VALKEY_RESTART_SLOT_S": "1",
-            "VALKEY_POLL_S": "0.1",
         }
         self.process = subprocess.Popen(["sh", str(SCRIPT)], env=environment, stdout=subprocess.DEVNULL)
 
@@ -44,34 +46,37 @@ class Pod:
         for name in ("ca.crt", "tls.crt", "tls.key"):
             (self.folder / "tls" / name).write_text(text)
 
-    def started(self, times: int, within_s: float) -> bool:
-        deadline = time.monotonic() + within_s
-        while time.monotonic() < deadline:
-            if self.starts.exists() and len(self.starts.read_text().splitlines()) >= times:
-                return True
-            time.sleep(0.05)
-        return False
+    def count(self, log: str) -> int:
+        """Return the number of `starts` or `polls`."""
+        file = self.folder / log
+        return len(file.read_text().splitlines()) if file.exists() else 0
+
+    def wait_for_a_whole_cycle(self) -> None:
+        before = self.count("polls")
+        wait_until(lambda: self.count("polls") > before + SLOTS + 1)
 
 
 @pytest.fixture
 def pod(tmp_path: Path) -> Iterator[Pod]:
     started = Pod(tmp_path)
     yield started
-    started.process.kill()
+    started.process.terminate()
     started.process.wait()
 
 
 def test_restart_waits_until_renewed_ca_verifies_primary(pod: Pod) -> None:
-    assert pod.started(1, 10)
+    wait_until(lambda: pod.count("starts") == 1)
     pod.answer.write_text("Could not negotiate a TLS connection: certificate verify failed")
     pod.renew("second")
-    assert not pod.started(2, 1.2 * PERIOD_S)
+    pod.wait_for_a_whole_cycle()
+    assert pod.count("starts") == 1
     pod.answer.write_text("(error) NOAUTH Authentication required.")
-    assert pod.started(2, 3 * PERIOD_S)
-    assert not pod.started(3, 1.2 * PERIOD_S)
+    wait_until(lambda: pod.count("starts") == 2)
+    pod.wait_for_a_whole_cycle()
+    assert pod.count("starts") == 2
 
 
 def test_script_exits_on_sigterm(pod: Pod) -> None:
-    assert pod.started(1, 10)
+    wait_until(lambda: pod.count("starts") == 1)
     pod.process.terminate()
-    assert pod.process.wait(timeout=5) == 128 + 15
+    assert pod.process.wait(TIMEOUT_S) == 128 + 15

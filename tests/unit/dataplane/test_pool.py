@@ -10,7 +10,8 @@ import pytest
 from valkey import exceptions as valkey_errors
 
 from tests.operation import ProgressLog
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S, wait_until
+from tests.unit.clock import Clock
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import steps
@@ -23,6 +24,13 @@ from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    fake = Clock()
+    monkeypatch.setattr(pool, "time", fake)
+    return fake
+
+
 def test_fan_out_limits_concurrency() -> None:
     running, peak, lock = 0, 0, threading.Lock()
 
@@ -31,22 +39,25 @@ def test_fan_out_limits_concurrency() -> None:
         with lock:
             running += 1
             peak = max(peak, running)
+        wait_until(lambda: peak > 1)
         time.sleep(0.01)
         with lock:
             running -= 1
         return key * 2
 
-    results = fan_out(range(30), work, max_parallel=4, timeout_s=5, on_timeout=lambda _: -1)
+    results = fan_out(range(30), work, max_parallel=4, timeout_s=TIMEOUT_S, on_timeout=lambda _: -1)
     assert results == {key: key * 2 for key in range(30)}
     assert list(results) == list(range(30))
     assert 1 < peak <= 4
 
 
-def test_fan_out_abandons_slow_tasks_without_delaying_others() -> None:
+def test_fan_out_abandons_slow_tasks_without_delaying_others(clock: Clock) -> None:
     release, timed_out = threading.Event(), list[int]()
+    both_hang = threading.Barrier(2, action=lambda: clock.sleep(1))
 
     def work(key: int) -> str:
         if key < 2:
+            both_hang.wait(TIMEOUT_S)
             release.wait(LONG_WAIT_S)
         return "done"
 
@@ -62,17 +73,21 @@ def test_fan_out_abandons_slow_tasks_without_delaying_others() -> None:
     assert sorted(timed_out) == [0, 1]
 
 
-def test_connecting_does_not_use_up_the_timeout_of_the_work() -> None:
-    results = fan_out([1], str, max_parallel=1, timeout_s=0.3, on_timeout=hex, connect=lambda _: time.sleep(0.4))
+def test_connecting_does_not_use_up_the_timeout_of_the_work(clock: Clock) -> None:
+    def connect(_key: int) -> None:
+        clock.sleep(0.02)
+        time.sleep(0.1)  # Lets `fan_out` check the deadlines.
+
+    results = fan_out([1], str, max_parallel=1, timeout_s=0.01, on_timeout=hex, connect=connect)
     assert results == {1: "1"}
 
 
-def test_work_is_not_started_after_connecting_has_timed_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool, "CONNECT_TIMEOUT_S", 0.2)
+def test_work_is_not_started_after_connecting_has_timed_out(clock: Clock) -> None:
     release, threads, started = threading.Event(), list[threading.Thread](), list[int]()
 
     def connect(_key: int) -> None:
         threads.append(threading.current_thread())
+        clock.sleep(pool.CONNECT_TIMEOUT_S)
         release.wait(LONG_WAIT_S)
 
     results = fan_out([1], started.append, max_parallel=1, timeout_s=0.1, on_timeout=lambda _: "late", connect=connect)

@@ -11,7 +11,8 @@ from unittest.mock import patch
 import pytest
 
 from tests.operation import ProgressLog
-from valkeyctl.dataplane import errors
+from tests.unit.clock import Clock
+from valkeyctl.dataplane import deadline, errors
 from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.connection.pool import MemberTracker
 from valkeyctl.dataplane.errors import WaitReason
@@ -75,6 +76,13 @@ class Counter(Reconciler[int, Add]):
 
     def summarize(self, view: int) -> str:
         return f"it is {view}"
+
+
+@pytest.fixture(autouse=True)
+def _clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = Clock()
+    for module in (loop, deadline):
+        monkeypatch.setattr(module, "time", clock)
 
 
 def up_to(desired: int, step: Add | None = None) -> Callable[[int], Plan[Add]]:

@@ -99,11 +99,12 @@ def test_timeout_makes_next_request_fail_fast(monkeypatch: pytest.MonkeyPatch) -
 
 def test_read_with_retries_survives_503(api: Api, fake: FakeApi) -> None:
     fake.put(PATH, {})
-    until = time.monotonic() + 0.6
-    fake.fault = lambda _method, _path: 503 if time.monotonic() < until else None
+    fake.fault = lambda _method, _path: 503
     with pytest.raises(ApiBusyError):
         api.get(PATH)
-    assert api.with_retries(5).get(PATH)["metadata"]["name"] == "one"
+    failures = [503] * len(fake.seen)
+    fake.fault = lambda _method, _path: failures.pop() if failures else None
+    assert api.with_retries(TIMEOUT_S).get(PATH)["metadata"]["name"] == "one"
 
 
 def test_writes_are_not_retried(api: Api, fake: FakeApi) -> None:

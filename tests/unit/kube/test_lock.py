@@ -4,14 +4,13 @@ import os
 import tempfile
 import threading
 import time
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from tests.operation import ProgressLog
-from tests.timeouts import wait_until
+from tests.timeouts import LONG_WAIT_S, wait_until
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.lock_holders import holder_process
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
@@ -33,7 +32,7 @@ from valkeyctl.kube.leases.reconcile import (
 
 PATH = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 OWNER = "acme/valkey/prod/sessions"
-FAST = LockTiming(duration_s=1, heartbeat_s=0.1, wait_s=0.3, poll_s=0.02)
+FAST = LockTiming(duration_s=60, heartbeat_s=0.1, wait_s=0.3, poll_s=0.02)
 
 
 def acquire_lease(
@@ -135,7 +134,7 @@ def test_dead_holder_annotation_of_another_identity_is_ignored(api: Api, fake: F
 def test_concurrent_contenders_hold_one_at_a_time(api: Api, fake: FakeApi) -> None:
     inside, max_inside, order = 0, 0, list[str]()
     lock = threading.Lock()
-    timing = LockTiming(duration_s=5, heartbeat_s=0.2, wait_s=20, poll_s=0.005)
+    timing = LockTiming(duration_s=60, heartbeat_s=0.2, wait_s=LONG_WAIT_S, poll_s=0.02)
 
     def work(number: int) -> None:
         nonlocal inside, max_inside
@@ -153,14 +152,14 @@ def test_concurrent_contenders_hold_one_at_a_time(api: Api, fake: FakeApi) -> No
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(timeout=30)
+        thread.join(LONG_WAIT_S)
     assert max_inside == 1
     assert len(set(order)) == 8
     assert spec(fake)["leaseTransitions"] == 7
 
 
 def test_foreign_annotation_does_not_lose_lease(api: Api, fake: FakeApi) -> None:
-    lease = acquire_lease(api, timing=replace(FAST, duration_s=30))
+    lease = acquire_lease(api)
     api.merge(PATH, {"metadata": {"annotations": {"note": "by hand"}}})
     before = spec(fake)["renewTime"]
     wait_until(lambda: spec(fake)["renewTime"] != before)
@@ -173,7 +172,7 @@ def test_takeover_interrupts_work_and_release_keeps_new_holder(api: Api, fake: F
     lease = acquire_lease(api)
     put_foreign_lease(fake, holder="bob@desk")
     with pytest.raises(ReconcileInterruptedError, match="taken over by bob@desk"):
-        _until(lease.check)
+        wait_until(lease.check)
     lease.release()
     assert spec(fake)["holderIdentity"] == "bob@desk"
 
@@ -182,15 +181,15 @@ def test_deleted_lease_interrupts_work(api: Api, fake: FakeApi) -> None:
     lease = acquire_lease(api)
     del fake.objects[PATH]
     with pytest.raises(ReconcileInterruptedError, match="deleted"):
-        _until(lease.check)
+        wait_until(lease.check)
     lease.release()
     assert PATH not in fake.objects
 
 
 def test_failed_renewals_interrupt_work_after_lease_duration(api: Api, fake: FakeApi) -> None:
     """The duration counts from before the last successful renewal request, however slow the machine is."""
-    before = time.monotonic()
-    lease = acquire_lease(api)
+    before, timing = time.monotonic(), replace(FAST, duration_s=1)
+    lease = acquire_lease(api, timing=timing)
     fake.fault = lambda method, _path: 503 if method == "PUT" else None
     refused_since = time.monotonic()
     checked_at = list[float]()
@@ -200,9 +199,9 @@ def test_failed_renewals_interrupt_work_after_lease_duration(api: Api, fake: Fak
         lease.check()
 
     with pytest.raises(ReconcileInterruptedError, match="could not be renewed for 1 s"):
-        _until(check)
-    assert time.monotonic() >= before + FAST.duration_s
-    assert all(at < refused_since + FAST.duration_s for at in checked_at[:-1]), (
+        wait_until(check)
+    assert time.monotonic() >= before + timing.duration_s
+    assert all(at < refused_since + timing.duration_s for at in checked_at[:-1]), (
         "no check passed after the Lease expired"
     )
     fake.fault = lambda _method, _path: None
@@ -222,17 +221,8 @@ def test_interruption_ends_wait_for_lease(api: Api, fake: FakeApi) -> None:
         pass
 
 
-def _until(check: Callable[[], None]) -> None:
-    for _ in range(500):
-        check()
-        time.sleep(0.02)
-
-
-AGENT_TIMING = replace(FAST, duration_s=5)
-
-
 def agent_lock(api: Api, pod: str = "sessions-s0-0") -> AgentLock:
-    return AgentLock(api, "valkey", "sessions", pod=pod, timing=AGENT_TIMING)
+    return AgentLock(api, "valkey", "sessions", pod=pod, timing=FAST)
 
 
 def test_agent_does_not_block_and_takes_over_expired_lease(api: Api, fake: FakeApi) -> None:
@@ -331,7 +321,7 @@ def test_up_times_out_on_live_agent_and_takes_over_from_dead_one(api: Api, fake:
 
 
 def test_live_holder_keeps_lease_is_named_and_gets_no_release_request(api: Api, fake: FakeApi) -> None:
-    lease, progress = acquire_lease(api, timing=replace(FAST, duration_s=30)), list[str]()
+    lease, progress = acquire_lease(api), list[str]()
     with pytest.raises(LeaseHeldError, match=rf"up of prod .*pid {os.getpid()}\)"):
         acquire_lease(api, holder=this_process("up of staging"), progress=progress)
     assert progress[0].startswith("waiting for Lease sessions, held by up of prod")
@@ -343,7 +333,7 @@ def test_live_holder_keeps_lease_is_named_and_gets_no_release_request(api: Api, 
 
 def test_concurrent_release_request_does_not_prevent_release(api: Api, fake: FakeApi) -> None:
     ensure_lease(api, "valkey", "sessions", OWNER)
-    lock = AgentLock(api, "valkey", "sessions", pod="sessions-s0-0", timing=replace(AGENT_TIMING, heartbeat_s=60))
+    lock = AgentLock(api, "valkey", "sessions", pod="sessions-s0-0", timing=replace(FAST, heartbeat_s=60))
     agent = lock.try_acquire(after_others=True)
     assert agent is not None
     api.merge(PATH, {"metadata": {"annotations": {RELEASE_REQUEST_ANNOTATION: "ann@laptop"}}})

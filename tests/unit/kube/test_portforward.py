@@ -114,7 +114,7 @@ def test_stream_survives_a_timeout_and_a_ping_and_ends_with_the_close_frame() ->
         tunnel.settimeout(0.1)
         with pytest.raises(TimeoutError, match="timed out"):
             tunnel.recv(10)
-        tunnel.settimeout(5)
+        tunnel.settimeout(TIMEOUT_S)
         tunnel.sendall(b"x")
         assert (tunnel.recv(10), tunnel.recv(10)) == (b"ab", b"")
         with pytest.raises(TunnelClosedError):

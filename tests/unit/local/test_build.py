@@ -10,7 +10,7 @@ from dev.local.errors import BuildError
 from dev.local.progress import Progress
 from dev.local.toolchain import build, golang, recipes
 from dev.local.toolchain.golang import Go, parse
-from tests.timeouts import wait_until
+from tests.timeouts import TIMEOUT_S, wait_until
 
 
 def test_go_versions_compare_numerically() -> None:
@@ -46,9 +46,9 @@ def test_failed_module_download_is_retried(tmp_path: Path, monkeypatch: pytest.M
     script.chmod(0o755)
     (tmp_path / "source").mkdir()
     go = Go(script, "go1.26.6")
-    assert build._go(["3"], go, tmp_path / "source", recipes.PAUSE, timeout_s=10) == "built"
+    assert build._go(["3"], go, tmp_path / "source", recipes.PAUSE, timeout_s=TIMEOUT_S) == "built"
     with pytest.raises(BuildError, match="502 Bad Gateway"):
-        build._go(["99"], go, tmp_path / "source", recipes.PAUSE, timeout_s=10)
+        build._go(["99"], go, tmp_path / "source", recipes.PAUSE, timeout_s=TIMEOUT_S)
     assert (tmp_path / "tries").read_text().count("x") == 3 + 3
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dev.local.cache import cache_key, make_once
-from tests.timeouts import wait_until
+from tests.timeouts import TIMEOUT_S, wait_until
 
 
 def test_key_depends_on_content_order_and_part_boundaries() -> None:
@@ -45,7 +45,7 @@ def test_concurrent_callers_build_the_entry_once(tmp_path: Path) -> None:
         may_finish.touch()
 
     created = make_once(entry, lambda _: pytest.fail("entry was built twice"), on_wait=on_wait)
-    first.join(10)
+    first.join(TIMEOUT_S)
     assert (created, waited, entry.read_text(), started.read_text()) == (False, ["waiting"], "whole", "x")
 
 
@@ -55,7 +55,7 @@ def test_next_build_cleans_up_after_a_killed_build(tmp_path: Path) -> None:
     wait_until(started.exists)
     assert first.pid is not None
     os.kill(first.pid, signal.SIGKILL)
-    first.join(10)
+    first.join(TIMEOUT_S)
     assert not entry.exists()
     assert list(tmp_path.glob(".making-*"))
 

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.clock import Clock
 from tests.unit.dataplane.cluster.scenarios import formed, target
 from tests.unit.dataplane.cluster.views import absent, change, endpoint
 from tests.unit.dataplane.cluster.world import World
@@ -35,19 +36,6 @@ from valkeyctl.dataplane.view import Unreachable, UnreachableReason, View
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 S00, S10, S11 = Member(0, 0), Member(1, 0), Member(1, 1)
 STALL_TIMEOUT_S = 600.0
-
-
-class Clock:
-    """A fake `time` module whose `sleep` advances the clock without blocking."""
-
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def monotonic(self) -> float:
-        return self.now
-
-    def sleep(self, seconds: float) -> None:
-        self.now += seconds
 
 
 @pytest.fixture

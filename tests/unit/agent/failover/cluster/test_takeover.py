@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.fakes import (
     ONE,
     ONE_ID,
@@ -49,7 +50,7 @@ class Replica:
         local = fake_local(
             monitor=self.watch,
             log=Log(to=self.log),
-            connect=lambda: ServerConnection("127.0.0.1", self.server.port, 5.0),
+            connect=lambda: ServerConnection("127.0.0.1", self.server.port, TIMEOUT_S),
             files=Mock(startup_rules=lambda: Timeouts(force_s=0.3)),
         )
         self.loop = TakeoverLoop(local, self.reporter, self.peers)  # type: ignore[arg-type]
@@ -100,12 +101,14 @@ def test_no_takeover_unless_primary_is_held(replica: Replica) -> None:
 
 def test_pushed_status_triggers_query_but_is_not_trusted(replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
     """A pushed status may be a replay of an old one."""
-    monkeypatch.setattr("valkeyctl.agent.failover.cluster.takeover.IDLE_INTERVAL_S", 3.0)
+    monkeypatch.setattr("valkeyctl.agent.failover.cluster.takeover.IDLE_INTERVAL_S", LONG_WAIT_S)
     replica.watch.set_phase(ServerPhase.SERVING, info=BROKEN)
     replica.peer_statuses = {ONE: primary_status(server=ProcessState.UP, held=False)}
-    with replica.running():
+    with replica.running() as running:
         replica.loop.on_peer_status(primary_status())
-        eventually(lambda: replica.peers.queries, within_s=2.5)
+        eventually(lambda: replica.peers.queries)
+        running.stopping.set()
+        replica.loop.on_peer_status(primary_status())  # Ends the idle wait.
     assert replica.received == b""
 
 

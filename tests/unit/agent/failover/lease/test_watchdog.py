@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -14,28 +13,50 @@ import pytest
 
 from tests.unit.agent.fakes import eventually
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, NO_DEADLINE, Fence, boot_time
+from valkeyctl.agent.files import replace_file
 
 SCRIPT = Path(__file__).resolve().parents[5] / "components" / "valkey_components" / "scripts" / "watchdog.sh"
+NOW = 1000.0
 SERVER = """
 trap 'echo sigterm >>"$VALKEY_RUN/events"; exit 7' TERM
+echo $$ >"$VALKEY_RUN/pid"
 echo started >>"$VALKEY_RUN/events"
-while :; do sleep 0.05; done
+while :; do /bin/sleep 0.05; done
 """
 
 
 class Watchdog:
-    """watchdog.sh running a stub server."""
+    """watchdog.sh running a stub server, with a clock that the test sets and a `sleep` that only counts the passes."""
 
-    def __init__(self, run: Path, **variables: str) -> None:
+    def __init__(self, run: Path, *, real_time: bool = False, **variables: str) -> None:
         self.run = run
+        script = SCRIPT if real_time else self._with_fake_time()
         (run / "start.sh").write_text(SERVER)
         environment = {
-            "PATH": os.environ["PATH"],
+            "PATH": f"{run}:{os.environ['PATH']}",
             "VALKEY_RUN": str(run),
             "VALKEY_START": str(run / "start.sh"),
             **variables,
         }
-        self.process = subprocess.Popen(["sh", str(SCRIPT)], env=environment, start_new_session=True)
+        self.process = subprocess.Popen(["sh", str(script)], env=environment, start_new_session=True)
+
+    def _with_fake_time(self) -> Path:
+        self.set_uptime(NOW)
+        (self.run / "passes").touch()
+        (self.run / "sleep").write_text('#!/bin/sh\necho >>"$VALKEY_RUN/passes"; exec /bin/sleep 0.02\n')
+        (self.run / "sleep").chmod(0o755)
+        script = self.run / SCRIPT.name
+        script.write_text(SCRIPT.read_text().replace("/proc/uptime", '"$VALKEY_RUN/uptime"'))
+        return script
+
+    def set_uptime(self, seconds: float) -> None:
+        replace_file(self.run / "uptime", f"{seconds:.2f} 0\n".encode())
+
+    def assert_survives_a_pass(self) -> None:
+        passes = self.run / "passes"
+        before = passes.stat().st_size
+        eventually(lambda: passes.stat().st_size >= before + 2 or self.process.poll() is not None)
+        assert self.process.poll() is None
 
     def await_start(self) -> None:
         eventually(lambda: "started" in self.events)
@@ -60,37 +81,46 @@ def watchdog(tmp_path: Path) -> Iterator[Watchdog]:
     server.kill()
 
 
-def test_frozen_primary_is_killed_at_deadline(watchdog: Watchdog) -> None:
-    server = int(subprocess.check_output(["pgrep", "-f", str(watchdog.run / "start.sh")]).split()[0])
-    os.kill(server, signal.SIGSTOP)
-    Fence(watchdog.run).arm(until := boot_time() + 2.0)
-    eventually(lambda: watchdog.process.poll() is not None)
-    assert boot_time() >= until - 0.02
-    assert watchdog.process.returncode == 128 + signal.SIGKILL
+def test_frozen_primary_is_killed_at_deadline(tmp_path: Path) -> None:
+    fence = Fence(tmp_path)
+    server = Watchdog(tmp_path, real_time=True, VALKEY_AUTOMATIC_FAILOVER="10")
+    try:
+        server.await_start()
+        os.kill(int((tmp_path / "pid").read_text()), signal.SIGSTOP)
+        fence.arm(until := boot_time() + 1.5)
+        eventually(lambda: server.process.poll() is not None)
+        assert boot_time() >= until - 0.02
+        assert server.process.returncode == 128 + signal.SIGKILL
+    finally:
+        server.kill()
 
 
 def test_primary_with_renewed_deadline_keeps_running(watchdog: Watchdog) -> None:
     fence = Fence(watchdog.run)
-    for _ in range(8):
-        fence.arm(boot_time() + 2.5)  # The loop outlasts the first deadline.
-        time.sleep(0.4)
-        assert watchdog.process.poll() is None
+    for now in (NOW, NOW + 2, NOW + 4):
+        watchdog.set_uptime(now)
+        fence.arm(now + 2.5)
+        watchdog.assert_survives_a_pass()
+    watchdog.set_uptime(NOW + 6.5)
+    eventually(lambda: watchdog.process.poll() is not None)
 
 
 @pytest.mark.parametrize("state", ["replica", "alone"])
 def test_server_without_deadline_keeps_running(watchdog: Watchdog, state: str) -> None:
     fence = Fence(watchdog.run)
-    fence.arm(NO_DEADLINE if state == "alone" else boot_time() + 1.3)
+    fence.arm(NO_DEADLINE if state == "alone" else NOW + 1)
+    watchdog.assert_survives_a_pass()
     if state == "replica":
         fence.disarm()
-    time.sleep(2.5)
-    assert watchdog.process.poll() is None
+    watchdog.assert_survives_a_pass()
+    watchdog.set_uptime(NOW + 60)
+    watchdog.assert_survives_a_pass()
 
 
 @pytest.mark.parametrize("text", [None, "", "primary soon", "whatever"])
 def test_missing_or_invalid_fence_file_kills_server(watchdog: Watchdog, text: str | None) -> None:
-    Fence(watchdog.run).arm(boot_time() + 60)
-    time.sleep(1.2)
+    Fence(watchdog.run).arm(NOW + 60)
+    watchdog.assert_survives_a_pass()
     if text is None:
         (watchdog.run / FENCE_FILE).unlink()
     else:
@@ -105,12 +135,10 @@ def test_fence_of_previous_server_is_ignored(tmp_path: Path) -> None:
     server = Watchdog(tmp_path, VALKEY_AUTOMATIC_FAILOVER="10")
     try:
         server.await_start()
-        time.sleep(1.5)
-        assert server.process.poll() is None
+        server.assert_survives_a_pass()
         fence = Fence(tmp_path)
         fence.disarm()
-        time.sleep(1.5)
-        assert server.process.poll() is None
+        server.assert_survives_a_pass()
         (tmp_path / FENCE_FILE).write_text("primary 100\n")
         eventually(lambda: server.process.poll() is not None)
     finally:
@@ -128,7 +156,6 @@ def test_without_automatic_failover_script_execs_server(tmp_path: Path) -> None:
     server = Watchdog(tmp_path)
     try:
         server.await_start()
-        time.sleep(1.2)
         assert server.process.poll() is None
         assert "start.sh" in Path(f"/proc/{server.process.pid}/cmdline").read_text(), "the script execs the server"
     finally:

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
 from valkeyctl.dataplane.model import Address
@@ -57,7 +58,7 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
 
 def responding(addresses: SentinelAddresses, port: int) -> list[str]:
     quorum = sentinel_client.query_all(
-        [Address(host, port) for host in HOSTS], "any", [b"secret"], addresses, timeout_s=5
+        [Address(host, port) for host in HOSTS], "any", [b"secret"], addresses, timeout_s=TIMEOUT_S
     )
     return [at.host for at in quorum.replies]
 
