@@ -52,7 +52,7 @@ local-cluster: venv  ## create or repair the local Kubernetes cluster, without d
 
 # More workers than cores, because the tests of scripts and threads mostly wait.
 test-unit:
-	$(PYTEST) -n 3 --dist loadfile tests/unit
+	$(PYTEST) -n 3 --dist loadfile -m 'not slow' tests/unit
 
 test-core:
 	$(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent
@@ -67,7 +67,7 @@ test-node-loss: local-cluster
 # --- make test-full and make test-compat ------------------------------------------------------------------------------
 
 test-properties:
-	$(PYTEST) -n 2 --dist worksteal --timeout=900 --hypothesis-profile=full -m hypothesis tests/unit
+	$(PYTEST) -n 2 --dist worksteal --timeout=900 --hypothesis-profile=full -m 'hypothesis or slow' tests/unit
 
 test-integration:
 	$(PYTEST) -n 4 --dist worksteal -m 'not core' tests/integration

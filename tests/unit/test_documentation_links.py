@@ -4,6 +4,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,7 @@ def files(root: Path, suffixes: tuple[str, ...]) -> Iterator[Path]:
         yield from (Path(directory, name) for name in sorted(names) if name.endswith(suffixes))
 
 
+@cache
 def anchors(page: Path) -> set[str]:
     """Return the anchors that GitHub generates for the headings of `page`. Repeated headings get `-1`, `-2`, ..."""
     headings = HEADING.findall(FENCED_CODE.sub("", page.read_text()))

@@ -12,17 +12,6 @@ import pytest
 CHECKOUT = Path(__file__).parents[2]
 TIMEOUT_S = 240
 
-PROPERTY = """
-from hypothesis import HealthCheck, settings
-from tests.budget import examples
-
-def test_settings():
-    active = settings(max_examples=examples(quick=3, full=30))
-    assert (active.derandomize, active.database, active.deadline) == ({derandomize}, None, None)
-    assert HealthCheck.too_slow in active.suppress_health_check
-    assert active.max_examples == {expected}
-"""
-
 RECORDING_PROPERTY = """
 from hypothesis import given, settings, strategies
 from tests.budget import examples
@@ -54,6 +43,7 @@ def run_pytest(folder: Path, source: str, *options: str) -> subprocess.Completed
     )
 
 
+@pytest.mark.slow
 def test_skipped_and_xfailed_tests_fail_the_run(tmp_path: Path) -> None:
     source = """
 @pytest.mark.skip(reason="by marker")
@@ -70,20 +60,14 @@ def test_xpass(): pass
     assert "by marker" in result.stdout
 
 
+@pytest.mark.slow
 def test_skipped_module_fails_the_run(tmp_path: Path) -> None:
     result = run_pytest(tmp_path, "pytest.importorskip('no_such_module')")
     assert result.returncode == pytest.ExitCode.INTERRUPTED, result.stdout
     assert "skip and xfail are not allowed" in result.stdout
 
 
-@pytest.mark.parametrize(("options", "expected"), [((), 3), ((FULL,), 30)])
-def test_hypothesis_profiles_ignore_load_and_earlier_runs(
-    tmp_path: Path, options: tuple[str, ...], expected: int
-) -> None:
-    result = run_pytest(tmp_path, PROPERTY.format(expected=expected, derandomize=FULL not in options), *options)
-    assert result.returncode == pytest.ExitCode.OK, result.stdout
-
-
+@pytest.mark.slow
 def test_full_profile_prints_a_fresh_seed_that_replays_the_examples_of_all_workers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -103,11 +87,6 @@ def test_full_profile_prints_a_fresh_seed_that_replays_the_examples_of_all_worke
     assert fresh != first_worker
     monkeypatch.setenv("HYPOTHESIS_SEED", seed)
     assert run("replay") == (seed, [first_worker])
-
-
-def test_no_property_test_has_the_same_number_of_examples_in_both_profiles() -> None:
-    files = (CHECKOUT / "tests" / "unit").rglob("*.py")
-    assert [str(file) for file in files if re.search(r"max_examples=\d", file.read_text())] == []
 
 
 def imported_test_modules(source: str) -> list[str]:

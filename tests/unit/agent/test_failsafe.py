@@ -112,7 +112,7 @@ class Agents(RuleBasedStateMachine):
 class TestAgents(Agents.TestCase):
     """Runs the state machine."""
 
-    settings = settings(max_examples=examples(quick=200, full=500), stateful_step_count=30)
+    settings = settings(max_examples=examples(quick=60, full=500), stateful_step_count=30)
 
 
 @pytest.mark.parametrize("recorded", ["", "nonsense\n", "1e9\n"], ids=["empty", "malformed", "in the future"])

@@ -13,6 +13,11 @@ from dev.bench import record, stuck_rollout, summary
 from dev.bench.table import Row, report
 
 
+@pytest.fixture(scope="module")
+def saved() -> dict[str, summary.Result]:
+    return summary.load_all()
+
+
 @pytest.mark.parametrize("path", sorted(record.RESULTS.iterdir()), ids=lambda path: path.name)
 def test_saved_result_matches_its_benchmark_schema(path: Path) -> None:
     benchmark, result = import_module(f"dev.bench.{path.stem}"), json.loads(path.read_text())
@@ -22,15 +27,17 @@ def test_saved_result_matches_its_benchmark_schema(path: Path) -> None:
     assert benchmark.rows(samples)
 
 
-def test_pages_show_the_saved_results() -> None:
-    for path, tables in summary.tables(summary.load_all()).items():
+def test_pages_show_the_saved_results(saved: dict[str, summary.Result]) -> None:
+    for path, tables in summary.tables(saved).items():
         page = path.read_text()
         assert summary.with_tables(page, tables) == page, "run `python -m dev.bench.summary`"
 
 
 @pytest.mark.parametrize(("release", "is_shown"), [(record.CURRENT_RELEASE, True), ("0.1.0", False)])
-def test_record_shows_only_measurements_of_its_release(release: str, *, is_shown: bool) -> None:
-    results = {name: replace(result, release=release) for name, result in summary.load_all().items()}
+def test_record_shows_only_measurements_of_its_release(
+    saved: dict[str, summary.Result], release: str, *, is_shown: bool
+) -> None:
+    results = {name: replace(result, release=release, rows=dict(result.rows)) for name, result in saved.items()}
     results["up"].rows["too slow"] = Row("too slow", "s", [2], at_most=1)
     tables = summary.tables(results)[summary.RECORD]
     assert ("Back up" in tables["ratios"]) == is_shown
@@ -38,10 +45,10 @@ def test_record_shows_only_measurements_of_its_release(release: str, *, is_shown
     assert ("too slow" in tables["missed"]) == is_shown
 
 
-def test_chart_shows_the_saved_results() -> None:
+def test_chart_shows_the_saved_results(saved: dict[str, summary.Result]) -> None:
     """Only the labels are compared, because the coordinates depend on the installed fonts."""
     labels = set(re.findall(r">([^<]*)</text>", summary.CHART.read_text()))
-    expected = {text for operation, _, label in summary.bars(summary.load_all()) for text in (operation, label)}
+    expected = {text for operation, _, label in summary.bars(saved) for text in (operation, label)}
     assert expected <= labels, "run `python -m dev.bench.summary`"
 
 

@@ -52,6 +52,7 @@ def test_plan_evens_out_hash_tags(shards: int, added: int, by: str, seed: int) -
     check_plan(skewed(shards, Random(seed)), by, max(3, shards + added))  # noqa: S311 - test data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(128, 128), (120, 128), (128, 100)])
 def test_plan_for_the_largest_cluster(before: int, after: int) -> None:
     check_plan(skewed(before, Random(1)), "cpu", after)  # noqa: S311 - test data

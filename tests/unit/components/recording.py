@@ -12,6 +12,7 @@ from unittest import mock
 import pulumi
 from google.protobuf.json_format import MessageToDict
 from pulumi.runtime import mocks, rpc, settings
+from pulumi.runtime.proto import source_pb2
 
 from valkey_components import ClusterArgs, FailoverArgs, ReplicaArgs, SentinelArgs, ValkeySentinel, create_instance
 
@@ -96,6 +97,8 @@ class Engine(mocks.Mocks):
 
     def new_resource(self, args: mocks.MockResourceArgs) -> tuple[str, dict[str, Any]]:
         outputs = dict(args.inputs)
+        if args.typ.startswith("kubernetes:") and "spec" in outputs:
+            outputs["spec"] = {}  # No component reads it, and the SDK is slow to convert it into output classes.
         if args.typ.endswith(":SlotAssignment"):
             outputs |= {"phase": "Ready", "layout": {"s0": "0-16383"}, "server_version": "9.1.2"}
         if args.typ.endswith(":PrimaryAssignment"):
@@ -133,7 +136,11 @@ def record(
         return pulumi.Output.all(**returned).apply(outputs.update)
 
     try:
-        with mock.patch.object(pulumi.log, "warn", wraps=pulumi.log.warn) as warn:
+        with (
+            mock.patch.object(pulumi.log, "warn", wraps=pulumi.log.warn) as warn,
+            # The SDK would add pytest's deep call stack to every registration, which is slow and changes its size.
+            mock.patch("pulumi.runtime.resource._get_stack_trace", source_pb2.StackTrace),
+        ):
             pulumi.runtime.test(run)()
     finally:
         _discard_pending_tasks(loop)
@@ -152,6 +159,17 @@ def declare(architecture: str = "replica", name: str = "sessions", **spec: Any) 
     return record(lambda: dict(create_instance(name, args).summary))
 
 
+_DECLARED: dict[str, Program] = {}
+
+
+def declare_once(architecture: str = "replica", **spec: Any) -> Program:
+    """Return a copy of the first result of `declare` for these arguments. Not for a test that patches the program."""
+    key = repr((architecture, spec))
+    if key not in _DECLARED:
+        _DECLARED[key] = declare(architecture, **spec)
+    return copy.deepcopy(_DECLARED[key])
+
+
 def _discard_pending_tasks(loop: asyncio.AbstractEventLoop) -> None:
     """Cancel what a failed program leaves behind. As in Pulumi's language host, its other errors are not logged."""
     loop.set_exception_handler(lambda *_: None)
@@ -161,14 +179,6 @@ def _discard_pending_tasks(loop: asyncio.AbstractEventLoop) -> None:
         loop.run_until_complete(asyncio.wait(pending))
     settings.SETTINGS.rpc_manager.clear()
     settings.SETTINGS.outputs.clear()
-
-
-def _size_bytes(request: Any) -> int:
-    """Return the size of a registration without its call stack, which depends on the test that ran the program."""
-    request = copy.deepcopy(request)
-    request.ClearField("sourcePosition")
-    request.ClearField("stackTrace")
-    return request.ByteSize()
 
 
 def _registered(request: Any) -> Registered:
@@ -185,7 +195,7 @@ def _registered(request: Any) -> Registered:
         ignore_changes=tuple(request.ignoreChanges),
         retain_on_delete=request.retainOnDelete if request.HasField("retainOnDelete") else None,
         also_of_type=tuple(alias.spec.type for alias in request.aliases),
-        size_bytes=_size_bytes(request),
+        size_bytes=request.ByteSize(),
         property_dependencies=frozenset(
             _label(urn) for one in request.propertyDependencies.values() for urn in one.urns
         ),

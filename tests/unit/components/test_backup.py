@@ -7,9 +7,10 @@ import pytest
 from pydantic import ValidationError
 
 from dev.local.images import recipes
+from tests.budget import variants
 from tests.unit.components.input_values import bucket
 from tests.unit.components.network_policies import rules_for, selects
-from tests.unit.components.recording import ARCHITECTURES, Program, declare, record
+from tests.unit.components.recording import ARCHITECTURES, Program, declare, declare_once, record
 from valkey_components import ValkeyReplica
 from valkey_components.args.backup import RCLONE_IMAGE, Backup, longest_interval_s
 from valkey_components.args.validation import format_errors
@@ -77,7 +78,7 @@ def test_instance_name_must_leave_room_for_the_cron_job() -> None:
         declare(name="n" * 46, backup=NIGHTLY)
 
 
-@pytest.mark.parametrize("architecture", ARCHITECTURES)
+@pytest.mark.parametrize("architecture", variants(ARCHITECTURES, quick=["failover"]))
 def test_backup_changes_no_server_pod_and_its_jobs_are_not_taken_for_servers(architecture: str) -> None:
     networking = {"policy": {"clients": [], "egress": True}}
     before = declare(architecture, networking=networking)
@@ -110,7 +111,7 @@ def test_cron_job_runs_only_with_a_schedule_and_running_servers(spec: dict[str, 
 
 
 def test_destination_is_tested_before_the_workloads_and_only_for_its_own_settings() -> None:
-    program, label = declare(backup=NIGHTLY), "BackupDestination sessions"
+    program, label = declare_once(backup=NIGHTLY), "BackupDestination sessions"
     assert "CronJob sessions-backup" in program[label].depends_on
     assert label in program.below("StatefulSet sessions-s0")
     changes = (

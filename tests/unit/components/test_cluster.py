@@ -5,7 +5,7 @@ from typing import Any
 import pulumi
 import pytest
 
-from tests.unit.components.recording import ARCHITECTURES, declare, record
+from tests.unit.components.recording import ARCHITECTURES, declare, declare_once, record
 from valkey_components import Connection, Namespace, ValkeyCluster
 
 VOLUME = {"size": "1Gi"}
@@ -25,7 +25,7 @@ def assignment(architecture: str) -> str:
     ],
 )
 def test_preflight_lists_and_precedes_every_written_object(architecture: str, secrets: list[str]) -> None:
-    stack = declare(architecture, persistence=VOLUME)
+    stack = declare_once(architecture, persistence=VOLUME)
     (preflight,) = stack.of("Preflight")
     listed = {f"{entry['kind']} {entry['name']}": entry["apiVersion"] for entry in preflight.inputs["objects"]}
     written = {one.label: one.inputs["apiVersion"] for one in stack if one.type.startswith("kubernetes:")}
@@ -38,7 +38,7 @@ def test_preflight_lists_and_precedes_every_written_object(architecture: str, se
 
 @pytest.mark.parametrize("architecture", ARCHITECTURES)
 def test_resources_keep_their_place_in_the_state(architecture: str) -> None:
-    component, *children = stack = declare(architecture)
+    component, *children = stack = declare_once(architecture)
     assert component.type == f"valkey:index:{architecture.title()}"
     for child in children:
         assert child.parent == ("Sentinel sessions" if "-sentinel" in child.name else component.label), child.label
@@ -54,7 +54,7 @@ def test_resources_keep_their_place_in_the_state(architecture: str) -> None:
 
 @pytest.mark.parametrize("architecture", ARCHITECTURES)
 def test_workloads_follow_their_prerequisites_and_precede_the_assignment(architecture: str) -> None:
-    stack, guard = declare(architecture, persistence=VOLUME), "PrerequisiteGuard sessions"
+    stack, guard = declare_once(architecture, persistence=VOLUME), "PrerequisiteGuard sessions"
     servers = [one for one in stack if "-sentinel" not in one.name]
     later = ("StatefulSet", "PersistentVolumeClaim")
     objects = {one.label for one in servers if one.type.startswith("kubernetes:") and one.kind not in later}
@@ -185,7 +185,7 @@ def test_outputs(architecture: str, own: dict[str, Any]) -> None:
     status = {"namespace": "valkey", "phase": "Ready", "conditions": [], "endpoints": None, "serverVersion": "9.1.2"}
     secrets = {"secretName": "sessions-auth", "secretKey": "password"}
     secrets["connectionSecrets"] = {"default": "sessions-connection"}
-    assert declare(architecture).outputs == status | secrets | own
+    assert declare_once(architecture).outputs == status | secrets | own
 
 
 @pytest.mark.parametrize(

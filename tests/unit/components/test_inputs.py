@@ -15,6 +15,7 @@ from pydantic import BaseModel
 
 import valkey_components
 from dev.tools.reference import input_types
+from tests.budget import variants
 from tests.golden.render import settings_of, spec_names
 from tests.unit.components.input_values import unknown
 from tests.unit.components.recording import Program, record
@@ -46,6 +47,10 @@ SPECS: dict[str, Any] = {
     "sentinel-set": SENTINEL_SET,
     **{f"{file}:{name}": args for file in spec_names() for name, args in settings_of(file).instances.items()},
 }
+#: The instance of each component that sets the most keys. `make test` checks only these.
+RICHEST = list(
+    {type(SPECS[name]): name for name in sorted(SPECS, key=lambda name: len(SPECS[name].model_fields_set))}.values()
+)
 #: The fields of Kubernetes objects whose change makes pulumi-kubernetes plan a replacement, by kind.
 IMMUTABLE = {
     "StatefulSet": ("selector", "serviceName", "podManagementPolicy"),
@@ -108,10 +113,8 @@ def with_plain_values(name: str) -> Program:
     return deploy(SPECS[name], lambda: SPECS[name])
 
 
-@pytest.mark.parametrize(
-    ("name", "leaves"),
-    [*((name, True) for name in SPECS), *((name, False) for name in {type(v): k for k, v in SPECS.items()}.values())],
-)
+@pytest.mark.parametrize("name", variants(SPECS, quick=RICHEST))
+@pytest.mark.parametrize("leaves", variants([True, False], quick=[True]))
 def test_outputs_give_the_same_resources_as_plain_values(name: str, *, leaves: bool) -> None:
     spec, plain = SPECS[name], with_plain_values(name)
     deferred = deploy(spec, lambda: with_outputs(spec, known, leaves=leaves))
@@ -142,7 +145,7 @@ def replacement_triggers(program: Program) -> Iterator[tuple[str, str]]:
                 yield resource.label, path
 
 
-@pytest.mark.parametrize("name", SPECS)
+@pytest.mark.parametrize("name", variants(SPECS, quick=RICHEST))
 def test_unknown_values_remove_and_replace_no_resource(name: str) -> None:
     spec, plain = SPECS[name], with_plain_values(name)
     deferred = deploy(spec, lambda: with_outputs(spec, unknown, leaves=True), preview=True)

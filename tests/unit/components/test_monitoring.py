@@ -11,7 +11,7 @@ import pytest
 from pydantic import ValidationError
 
 from dev.tools import generate_dashboard
-from tests.unit.components.recording import Program, declare
+from tests.unit.components.recording import Program, declare, declare_once
 from valkey_components import Monitoring, ReplicaArgs
 from valkey_components.children.monitoring import DASHBOARD_FILE
 from valkey_components.manifests.monitoring.alerts import ALERT_NAMES
@@ -83,7 +83,7 @@ def test_disabled_exporter_leaves_only_the_agent_metrics() -> None:
 
 
 def test_monitoring_is_off_by_default_and_replaces_no_pod() -> None:
-    plain, monitored = declare("replica"), declare("replica", monitoring=ALL)
+    plain, monitored = declare_once("replica"), declare("replica", monitoring=ALL)
     added = {one.label for one in monitored} - {one.label for one in plain}
     assert added == {"PodMonitor sessions", "PrometheusRule sessions", "ConfigMap sessions-dashboard"}
     assert monitored["StatefulSet sessions-s0"].inputs == plain["StatefulSet sessions-s0"].inputs

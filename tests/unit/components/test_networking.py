@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
+from tests.budget import variants
 from tests.unit.components.network_policies import rules_for, selects
-from tests.unit.components.recording import ARCHITECTURES, Program, declare
+from tests.unit.components.recording import ARCHITECTURES, Program, declare, declare_once
 from valkeyctl.kube.labels import ROLE_LABEL
 
 WEB = {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app_name": "web"}}}
@@ -13,10 +14,10 @@ ISSUED = {"certificate": {"issuerRef": {"name": "ca"}}}
 
 
 def with_networking(architecture: str, **networking: Any) -> Program:
-    return declare(architecture, networking=networking)
+    return declare_once(architecture, networking=networking)
 
 
-@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+@pytest.mark.parametrize("architecture", variants([*ARCHITECTURES, "sentinel"], quick=["cluster", "failover"]))
 @pytest.mark.parametrize("clients", [None, [], [WEB]])
 def test_client_port_is_open_only_to_clients(architecture: str, clients: list[Any] | None) -> None:
     policies = with_networking(architecture, policy={"clients": clients}).of("NetworkPolicy")
@@ -40,7 +41,7 @@ def test_servers_and_sentinels_reach_each_other_under_the_strictest_policy() -> 
             assert any(selects(p, source) for rule in rules_for(target_policy, "ingress", port) for p in rule["from"])
 
 
-@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+@pytest.mark.parametrize("architecture", variants([*ARCHITECTURES, "sentinel"], quick=["cluster", "failover"]))
 def test_policies_do_not_select_the_role_label(architecture: str) -> None:
     """The label changes in a failover, and docs/platforms.md removes it from Cilium's identities."""
     policies = with_networking(architecture, policy={"clients": [], "scrapers": [], "egress": True}).of("NetworkPolicy")
@@ -57,14 +58,14 @@ def test_api_server_rule_can_be_narrowed() -> None:
     assert {port["port"] for rule in egress if "to" not in rule for port in rule["ports"]} == {53}
 
 
-@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+@pytest.mark.parametrize("architecture", variants([*ARCHITECTURES, "sentinel"], quick=["cluster", "failover"]))
 def test_disabled_policy_is_neither_created_nor_claimed(architecture: str) -> None:
     stack = with_networking(architecture, policy={"enabled": False})
     assert stack.of("NetworkPolicy") == []
     assert "NetworkPolicy" not in {item["kind"] for item in stack.of("Preflight")[0].inputs["objects"]}
 
 
-@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+@pytest.mark.parametrize("architecture", variants([*ARCHITECTURES, "sentinel"], quick=["cluster", "failover"]))
 def test_all_pods_wait_for_one_issued_certificate(architecture: str) -> None:
     stack = with_networking(architecture, tls=ISSUED)
     name = "sessions-sentinel-cert" if architecture == "sentinel" else "sessions-cert"
@@ -78,7 +79,7 @@ def test_all_pods_wait_for_one_issued_certificate(architecture: str) -> None:
         assert [volume["secret"]["secretName"] for volume in volumes if volume["name"] == "tls"] == [name]
 
 
-@pytest.mark.parametrize("architecture", ARCHITECTURES)
+@pytest.mark.parametrize("architecture", variants(ARCHITECTURES, quick=["failover"]))
 def test_downtime_follows_the_certificate_and_precedes_the_new_settings_and_pods(architecture: str) -> None:
     stack = declare(architecture, networking={"tls": ISSUED}, persistence={"size": "1Gi"}, allowDowntime=True)
     assert "IssuedCertificate sessions-cert" in stack.below("Downtime sessions")
@@ -95,7 +96,7 @@ def test_client_auth_applies_to_servers_without_restart_and_to_sentinels(client_
     assert stack["StatefulSet sessions-s0"].inputs == default["StatefulSet sessions-s0"].inputs
 
 
-@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+@pytest.mark.parametrize("architecture", variants([*ARCHITECTURES, "sentinel"], quick=["cluster", "failover"]))
 def test_cluster_domain_qualifies_every_host_name(architecture: str) -> None:
     stack = with_networking(architecture, clusterDomain="k8s.example")
     # The scripts add the domain at run time.

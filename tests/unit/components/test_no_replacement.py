@@ -9,7 +9,7 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
 
-from tests.unit.components.recording import Engine, Program, Registered, declare, record
+from tests.unit.components.recording import Engine, Program, Registered, declare, declare_once, record
 from valkey_components import Connection, create_instance
 from valkey_components.args.defaults import INSTANCE_MODELS, to_args
 from valkeyctl.kube.pods.size import differs_only_in_size
@@ -314,6 +314,6 @@ def test_pvc_is_adopted_with_its_larger_size_and_never_resized_by_pulumi(monkeyp
 def test_only_the_resources_of_the_server_are_a_resize(architecture: str, more: dict[str, Any]) -> None:
     """Without a volume, this limit also changes the default grace period."""
     larger = {"requests": {"cpu": "2", "memory": "8Gi"}, "limits": {"memory": "8Gi"}}
-    stacks = (declare(architecture), declare(architecture, resources=larger, **more))
+    stacks = (declare_once(architecture), declare(architecture, resources=larger, **more))
     before, after = (stack["Preflight sessions"].inputs["workload_revision"] for stack in stacks)
     assert differs_only_in_size(before, after) == (not more)

@@ -6,7 +6,7 @@ from typing import Any
 import pulumi
 import pytest
 
-from tests.unit.components.recording import Program, declare, record
+from tests.unit.components.recording import Program, declare, declare_once, record
 from valkey_components import (
     AutomaticFailover,
     FailoverArgs,
@@ -35,7 +35,7 @@ def test_preview_has_same_inputs_as_update(component: Any) -> None:
 
 
 def test_liveness_probes_allow_for_the_slow_start_of_a_command_on_a_saturated_node() -> None:
-    stack = declare("failover")
+    stack = declare_once("failover")
     for workload in ("sessions-s0", "sessions-sentinel"):
         probe = stack.template(workload)["spec"]["containers"][0]["livenessProbe"]
         assert 15 <= probe["timeoutSeconds"] < probe["periodSeconds"]

@@ -9,7 +9,7 @@ from tests.sizes import CONFIG_MAP_LIMIT, written_config_maps
 from tests.unit.components.recording import Program
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
 
-SMALL, LARGE = 3, 9
+SMALL, LARGE = 3, 6
 #: The keys that add an object or a list entry for each shard or member.
 GROWING: dict[str, Any] = {
     "architecture": "cluster",
@@ -26,7 +26,9 @@ def declare(shards: int, spec: dict[str, Any]) -> Program:
     return record_config({"valkey:instances": {"sessions": {**GROWING, **spec, "shards": shards}}})
 
 
-@pytest.mark.parametrize("spec", [{"persistence": {"size": "1Gi"}}, {"workloadType": "Deployment"}])
+@pytest.mark.parametrize(
+    "spec", [{"persistence": {"size": "1Gi"}}, pytest.param({"workloadType": "Deployment"}, marks=pytest.mark.slow)]
+)
 def test_nothing_grows_with_the_square_of_the_cluster(spec: dict[str, Any]) -> None:
     """A registration has the inputs and the dependencies, which are what Pulumi's state stores."""
     small, large = declare(SMALL, spec), declare(LARGE, spec)

@@ -96,7 +96,7 @@ def all_choices(roles: ShardRoles, placement: Placement) -> list[dict[int, int]]
 
 
 @given(clusters())
-@settings(max_examples=examples(quick=300, full=1000))
+@settings(max_examples=examples(quick=60, full=1000))
 def test_spread_matches_brute_force_optimum(cluster: tuple[ShardRoles, Placement]) -> None:
     roles, placement = cluster
     chosen, choices = spread(roles, placement), all_choices(roles, placement)
@@ -105,7 +105,7 @@ def test_spread_matches_brute_force_optimum(cluster: tuple[ShardRoles, Placement
 
 
 @given(clusters())
-@settings(max_examples=examples(quick=100, full=500))
+@settings(max_examples=examples(quick=50, full=500))
 def test_spread_is_idempotent(cluster: tuple[ShardRoles, Placement]) -> None:
     roles, placement = cluster
     chosen = spread(roles, placement)
@@ -115,6 +115,7 @@ def test_spread_is_idempotent(cluster: tuple[ShardRoles, Placement]) -> None:
     assert widened == chosen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [12, 768])
 def test_largest_cluster_is_spread_optimally(nodes: int) -> None:
     shards, members = 128, 6

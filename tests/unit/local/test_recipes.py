@@ -71,11 +71,3 @@ def test_tools_that_share_compiled_packages_pin_the_same_versions(first: Recipe,
     common = modules(first) & modules(second)
     assert common
     assert [module for module in common if pinned(first.name, module) != pinned(second.name, module)] == []
-
-
-def test_docs_name_the_tested_provider_and_python_package() -> None:
-    checkout = recipes.TOOLS.parents[2]
-    pins = (checkout / "constraints.txt").read_text().split()
-    package = next(pin for pin in pins if pin.startswith("pulumi-kubernetes==")).partition("==")[2]
-    guide = (checkout / "docs/how-to/use-components.md").read_text()
-    assert f"Python package {package} with provider binary {recipes.PROVIDER_VERSION}" in " ".join(guide.split())

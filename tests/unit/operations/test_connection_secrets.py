@@ -10,7 +10,7 @@ import pytest
 from valkey.connection import parse_url
 
 from tests.unit.agent.fakes import fake_local, make_environment
-from tests.unit.components.recording import declare
+from tests.unit.components.recording import declare_once
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.changes import change
 from valkeyctl.agent.config import credential_sync as agent
@@ -50,7 +50,7 @@ class World:
 
     def props(self, architecture: str = "failover", **spec: Any) -> dict[str, Any]:
         kind = "SlotAssignment" if architecture == "cluster" else "PrimaryAssignment"
-        inputs = declare(architecture, **spec)[f"{kind} sessions"].inputs
+        inputs = declare_once(architecture, **spec)[f"{kind} sessions"].inputs
         # They also serve as the inputs of `Preflight`, where `settings` has another shape.
         inputs = {**inputs, "settings": None}
         return {**inputs, "kubeconfig": self.fake.kubeconfig, "context": None, "layout": {"s0": "0-16383"}}

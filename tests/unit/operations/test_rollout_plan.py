@@ -343,7 +343,7 @@ def rollouts(draw: st.DrawFn) -> Rollout:
 
 
 @given(rollout=rollouts())
-@settings(max_examples=examples(quick=15, full=60))
+@settings(max_examples=examples(quick=7, full=60))
 def test_each_outdated_pod_is_replaced_exactly_once(rollout: Rollout) -> None:
     outdated = sorted(member for member, pod in rollout.pods.items() if pod.outdated)
     rollout.run()
@@ -383,7 +383,7 @@ def test_rollout_finishes_despite_faults_between_steps(rollout: Rollout, data: s
 
 
 @given(rollout=rollouts(), data=st.data())
-@settings(max_examples=examples(quick=20, full=100))
+@settings(max_examples=examples(quick=10, full=100))
 def test_serving_primary_is_never_replaced(rollout: Rollout, data: st.DataObject) -> None:
     """With any mix of unreachable members, missing Pods and broken links, only expendable Pods are replaced."""
     view, healthy_pods = rollout.world.view(), dict(rollout.pods)

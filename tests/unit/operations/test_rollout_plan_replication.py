@@ -130,7 +130,7 @@ class Rollout:
 @given(
     replicas=st.integers(1, 5), first=st.integers(0, 5), pinned=st.none() | st.integers(0, 5), stop=st.integers(0, 12)
 )
-@settings(max_examples=examples(quick=60, full=200))
+@settings(max_examples=examples(quick=30, full=200))
 def test_rollout_replaces_each_pod_once_without_data_loss(
     replicas: int, first: int, pinned: int | None, stop: int
 ) -> None:

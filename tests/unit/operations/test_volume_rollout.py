@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.budget import variants
 from tests.unit.dataplane.replication.views import change, formed, unreachable
 from tests.unit.operations.group_rollout import SPEC, A, B, C, next_step
 from tests.unit.operations.rollout_world import simulate_rollout, spec_of
@@ -24,7 +25,7 @@ def pod(member: Member, volume_change: VolumeChange | None = None) -> PodState:
 
 
 @pytest.mark.parametrize("parallel", [1, 3])
-@pytest.mark.parametrize("replicas", [1, 2, 5])
+@pytest.mark.parametrize("replicas", variants([1, 2, 5], quick=[1, 2]))
 def test_every_pod_is_replaced_once_and_the_controller_can_recreate_it(replicas: int, parallel: int) -> None:
     rollout = simulate_rollout(spec_of(3, replicas), parallel=parallel)
     for _ in range(200):

@@ -11,7 +11,6 @@ import pytest
 from policies.model import UNKNOWN, Context, Resource, Violation
 from policies.rules import BY_NAME, RULES
 from policies.scope import evaluate, evaluate_stack
-from tests.budget import examples
 from tests.unit.policies import objects
 from tests.unit.policies.cases import BAD, GOOD, Case
 
@@ -271,11 +270,11 @@ def test_non_server_is_not_detected(name: str) -> None:
         assert run_rule(rule, Case([workload])) == [], rule
 
 
-@pytest.mark.hypothesis
+@pytest.mark.slow
 def test_malformed_objects_do_not_crash_any_rule() -> None:
     bad_values = itertools.cycle([None, [], {}, "x", 1.5, True, float("inf"), float("nan"), [None], [[]], {"a": [1]}])
     everything = [*objects.everything(), objects.topology({"s0": "0-16383"})]
-    for number, one in [*enumerate(everything)] * examples(quick=1, full=3):
+    for number, one in [*enumerate(everything)] * 3:
         for path in objects.paths(one.props):
             malformed = [
                 *everything[:number],

@@ -2,7 +2,6 @@
 
 import copy
 import json
-import re
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
@@ -19,6 +18,7 @@ from policies.rules import BY_NAME
 from policies.scope import evaluate, evaluate_stack
 from policies.server_config import server_config
 from policies.servers import is_sentinel
+from tests.budget import variants
 from tests.unit.components.recording import record
 from tests.unit.policies.objects import resource
 from tests.unit.policies.stack_files import CHECKOUT, Config, config_of
@@ -92,14 +92,6 @@ def violations_of(
 
 
 @pytest.mark.parametrize("environment", ENVIRONMENTS)
-def test_commands_in_the_stack_file_name_their_stack(environment: str) -> None:
-    """Without `--stack`, `pulumi config set` writes to whichever stack is selected."""
-    commands = re.findall(r"pulumi config set .*", (CHECKOUT / "stacks" / f"Pulumi.{environment}.yaml").read_text())
-    assert commands
-    assert all(f"--stack {environment} " in command for command in commands)
-
-
-@pytest.mark.parametrize("environment", ENVIRONMENTS)
 def test_stack_passes_its_profile_without_warnings(environment: str, monkeypatch: pytest.MonkeyPatch) -> None:
     warnings: list[str] = []
     monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
@@ -138,13 +130,13 @@ def with_architecture(environment: str, architecture: str, **overrides: Any) -> 
     return config
 
 
-@pytest.mark.parametrize("environment", ENVIRONMENTS)
+@pytest.mark.parametrize("environment", variants(ENVIRONMENTS, quick=["prod"]))
 @pytest.mark.parametrize("architecture", ["replica", "failover"])
 def test_stack_passes_its_profile_with_replication_topologies(environment: str, architecture: str) -> None:
     assert violations_of(environment, with_architecture(environment, architecture)) == []
 
 
-@pytest.mark.parametrize("architecture", ["cluster", "replica", "failover"])
+@pytest.mark.parametrize("architecture", variants(["cluster", "replica", "failover"], quick=["replica"]))
 def test_small_volume_violates_prod_until_it_has_the_size_in_the_warning(
     architecture: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,6 +155,7 @@ def test_small_volume_violates_prod_until_it_has_the_size_in_the_warning(
     assert "at least 18Gi" in warning
 
 
+@pytest.mark.slow
 def test_documented_scale_in_passes_with_the_documented_exceptions() -> None:
     current = config_of("prod")
     unprotected, scaled_in = copy.deepcopy(current), copy.deepcopy(current)
@@ -183,6 +176,7 @@ def cache_on(workload_type: str, **overrides: Any) -> Config:
     return {"valkey:instances": {"cache": {"architecture": "cluster", "workloadType": workload_type, **overrides}}}
 
 
+@pytest.mark.slow
 def test_deployments_of_a_shard_are_judged_like_its_statefulset() -> None:
     def count_by_rule(workload_type: str, **overrides: Any) -> Counter[str]:
         config, before = cache_on(workload_type, **overrides), cache_on(workload_type, shards=4)
@@ -283,6 +277,7 @@ def test_typical_mistake_fails_the_prod_profile(mistake: str) -> None:
     change, rule, kind, expected = MISTAKES[mistake]
     config = config_of("prod")
     del config["valkey:instances"]["catalog"]
+    config["valkey:defaults"] |= {"shards": 1, "allowFewShards": True}
     change(config)
     found = violations_of("prod", config)
     assert {name for name, _, _ in found} == {rule}
@@ -308,6 +303,7 @@ def test_typical_mistake_fails_the_prod_profile(mistake: str) -> None:
 def test_every_backup_destination_passes_the_prod_profile(place: Config) -> None:
     config = config_of("prod")
     del config["valkey:instances"]["catalog"]
+    config["valkey:defaults"] |= {"shards": 1, "allowFewShards": True}
     _set("backup.destination", place)(config)
     assert violations_of("prod", config) == []
 

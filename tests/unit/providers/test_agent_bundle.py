@@ -18,6 +18,7 @@ import pulumi
 import pytest
 
 import valkeyctl
+from tests.budget import variants
 from valkeyctl.providers.bundle.archive import (
     BUNDLE_FILE,
     JOB_BUNDLE_FILE,
@@ -69,6 +70,7 @@ def run_time_imports(node: ast.AST, package: str) -> Iterator[str]:
         yield from run_time_imports(child, package)
 
 
+@pytest.mark.slow
 def test_paths_times_modes_and_line_endings_do_not_change_the_bundle(package: Path) -> None:
     for file in package.rglob("*.py"):
         file.write_bytes(file.read_bytes().replace(b"\n", b"\r\n"))
@@ -93,7 +95,11 @@ def test_modules_that_the_agent_does_not_import_do_not_change_the_bundle(package
 
 
 @pytest.mark.parametrize(
-    "path", ["agent/main.py", "kube/leases/reconcile.py", "dataplane/cluster/plan.py", "providers/bundle/launcher.py"]
+    "path",
+    variants(
+        ["agent/main.py", "kube/leases/reconcile.py", "dataplane/cluster/plan.py", "providers/bundle/launcher.py"],
+        quick=["dataplane/cluster/plan.py"],
+    ),
 )
 def test_code_that_the_agent_runs_changes_the_bundle(package: Path, path: str) -> None:
     append(package / path, "CHANGED = True\n")
@@ -133,6 +139,7 @@ def test_the_bundle_is_a_zip_file_of_unmodified_sources() -> None:
             assert archive.read(path).decode() == original_file(path).read_text("utf-8"), path
 
 
+@pytest.mark.slow
 def test_every_module_that_a_bundled_module_imports_is_bundled() -> None:
     modules = {path: text for path, text in agent_bundle().files.items() if path.endswith(".py")}
     installed = {
@@ -161,6 +168,7 @@ def main():
     assert [line.partition(f"{file}/")[2] for line in result.stdout.splitlines()] == paths
 
 
+@pytest.mark.slow
 def test_libraries_need_no_backport_on_the_oldest_supported_python(tmp_path: Path) -> None:
     (tmp_path / BUNDLE_FILE).write_bytes(agent_bundle().content)
     script = f"""
@@ -172,6 +180,7 @@ import {", ".join(LIBRARIES)}
     subprocess.run([sys.executable, "-I", "-S", "-B", "-c", script], cwd=tmp_path, timeout=120, check=True)
 
 
+@pytest.mark.slow
 def test_a_module_is_compiled_once_and_tracebacks_quote_it(tmp_path: Path) -> None:
     main = """
 def main():

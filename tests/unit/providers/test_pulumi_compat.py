@@ -18,6 +18,7 @@ import pytest
 from pulumi.dynamic.dynamic import serialize_provider
 from pulumi.runtime.proto import provider_pb2, provider_pb2_grpc
 
+from tests.budget import variants
 from tests.unit.components.recording import record
 from tests.unit.providers.fake_engine import ROOT, TIMEOUT_S, FakeEngine
 from tests.unit.providers.scripted_provider import USER_ERROR, ScriptedProvider
@@ -158,7 +159,7 @@ def test_the_engine_address_is_found_among_flags(arguments: list[str], address: 
     assert parse_engine_address(arguments) == address
 
 
-@pytest.mark.parametrize("flags", [(), DEBUG_FLAGS])
+@pytest.mark.parametrize("flags", variants([(), DEBUG_FLAGS], quick=[DEBUG_FLAGS]))
 def test_log_lines_carry_the_urn_and_the_self_check_is_silent(fake_engine: FakeEngine, flags: tuple[str, ...]) -> None:
     with provider_process(*flags, fake_engine.address) as (_process, stub):
         create(stub, action="log")
@@ -224,10 +225,17 @@ INTERNAL_NAME = re.compile(
 )
 #: Members of frames and of `Output` that are not public API.
 INTERNAL_ATTRIBUTES = {"f_locals", "f_back", "future", "is_known", "_future", "_is_known", "_is_secret", "_resources"}
+#: A file without any of these has nothing to report. Parsing every file would take seconds.
+INTERNAL_WORDS = (
+    *("import pulumi", "from pulumi", "pulumi.", "pulumi:", "Output(", "__provider", "grpc", "inspect", "_getframe"),
+    *(f".{name}" for name in INTERNAL_ATTRIBUTES),
+)
 
 
 def internals_used(source: str) -> list[str]:
     """Return the imports, attributes, calls and strings in `source` that depend on Pulumi's internals."""
+    if not any(word in source for word in INTERNAL_WORDS):
+        return []
     names: list[str] = []
     found: list[str] = []
     for node in ast.walk(ast.parse(source)):
@@ -238,9 +246,9 @@ def internals_used(source: str) -> list[str]:
                 names += [f"{node.module}.{alias.name}" for alias in node.names]
             case ast.Attribute(attr=attribute) if attribute in INTERNAL_ATTRIBUTES:
                 found.append(attribute)
-            case ast.Attribute():
+            case ast.Attribute(value=ast.Name() | ast.Attribute()):
                 names.append(ast.unparse(node))
-            case ast.Call() if ast.unparse(node.func) in ("pulumi.Output", "Output"):
+            case ast.Call(func=ast.Name(id="Output") | ast.Attribute(attr="Output")):
                 found.append("Output()")
             case ast.Constant(value=str(text)) if text.startswith(("pulumi:pulumi:", "pulumi.runtime", "__provider")):
                 found.append(text)

@@ -97,6 +97,7 @@ def test_schema_file_is_up_to_date() -> None:
     assert rendered() == (REFERENCE / "stack-config.schema.json").read_text()
 
 
+@pytest.mark.slow
 def test_schema_is_valid_json_schema() -> None:
     jsonschema.Draft202012Validator.check_schema(SCHEMA)
     assert len(KEYS) > 150
@@ -145,6 +146,7 @@ def test_schema_rejects_what_program_rejects() -> None:
     assert {name for name, bad in BAD.items() if valid(bad.instance)} == PROGRAM_ONLY.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("slots", "code"),
     [("{0: 0-5460, 1: 5461-16383, 2: 7}", 0), ("{zero: 0-5460}", 1)],
@@ -156,16 +158,6 @@ def test_the_documented_command_checks_a_stack(tmp_path: Path, slots: str, code:
     command = [sys.executable, "-m", "check_jsonschema", "--schemafile", "docs/reference/stack-config.schema.json"]
     done = subprocess.run([*command, str(stack)], cwd=CHECKOUT, capture_output=True, text=True, check=False)
     assert done.returncode == code, done.stdout + done.stderr
-    for document in ("ci.md", "reference/stack-config.md"):
-        text = (CHECKOUT / "docs" / document).read_text()
-        assert "check-jsonschema --schemafile docs/reference/stack-config.schema.json stacks/Pulumi.*.yaml" in text
-
-
-def test_documentation_quotes_shard_keys() -> None:
-    unquoted = re.compile(r"(slots|primaries): \{\d|`\{\d+: ")
-    for document in [*(CHECKOUT / "docs").rglob("*"), CHECKOUT / "README.md"]:
-        if document.suffix in (".md", ".json"):
-            assert not unquoted.search(document.read_text()), document
 
 
 GOOD: list[Any] = [

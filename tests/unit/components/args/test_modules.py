@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.unit.components.manifests.validation import config_problems
-from tests.unit.components.recording import declare
+from tests.unit.components.recording import declare, declare_once
 from valkey_components.args.modules import bundle_warning
 from valkeyctl.operations.output.preview import describe_config_changes
 
@@ -20,7 +20,7 @@ def test_modules_and_their_settings_are_loaded_at_start(architecture: str) -> No
     assert f'loadmodule "{JSON}"\nloadmodule "{SEARCH}" "a \\"b\\"" "4" "yes"\n' in files["valkey.conf"]
     assert 'search.reader-threads "2"\n' in files["valkey.conf"]
     assert "search" not in files["live.conf"]
-    assert result.template() != declare(architecture).template()
+    assert result.template() != declare_once(architecture).template()
     (assignment,) = (*result.of("SlotAssignment"), *result.of("PrimaryAssignment"))
     assert assignment.inputs["modules"] == [JSON, SEARCH]
     assert result["Preflight sessions"].inputs["start"]["modules"] == [[JSON], [SEARCH, 'a "b"', "4", "yes"]]

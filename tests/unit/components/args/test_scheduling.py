@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from tests.unit.components.recording import Program, declare
+from tests.unit.components.recording import Program, declare, declare_once
 from valkey_components import FailoverArgs, Scheduling
 
 NODE_SELECTION = {
@@ -36,7 +36,7 @@ def placements(result: Program) -> dict[str, dict[str, Any]]:
 
 @pytest.mark.parametrize("architecture", ["cluster", "failover", "sentinel"])
 def test_scheduling_applies_to_all_pods_and_is_absent_by_default(architecture: str) -> None:
-    before, after = declare(architecture), declare(architecture, **SCHEDULING)
+    before, after = declare_once(architecture), declare(architecture, **SCHEDULING)
     assert all(one == {} for one in placements(before).values())
     assert all(one == POD_FIELDS for one in placements(after).values())
     assert ("sessions-sentinel" in placements(after)) == (architecture != "cluster")
@@ -144,7 +144,7 @@ def test_sentinels_do_not_inherit_selectors_of_server_pods() -> None:
         "affinity": {"podAntiAffinity": {REQUIRED: [term(HOST, PODS)]}},
         "topologySpreadConstraints": [soft("rack", PODS)],
     }
-    assert rules(declare("failover", scheduling=by_selector), "sentinel") == rules(declare("failover"), "sentinel")
+    assert rules(declare("failover", scheduling=by_selector), "sentinel") == rules(declare_once("failover"), "sentinel")
 
 
 def test_sentinels_stay_apart_when_they_inherit_node_affinity() -> None:

@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.unit.components.recording import declare
+from tests.unit.components.recording import declare, declare_once
 
 KINDS = ("ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding")
 
 
 def test_policies_are_optional_and_replace_no_pod() -> None:
-    before, after = declare("failover"), declare("failover", agent={"admissionPolicy": True})
+    before, after = declare_once("failover"), declare("failover", agent={"admissionPolicy": True})
     assert [one for one in before if one.kind in KINDS] == []
     assert before["StatefulSet sessions-s0"].inputs == after["StatefulSet sessions-s0"].inputs
 

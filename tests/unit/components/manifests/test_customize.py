@@ -7,7 +7,7 @@ import pulumi
 import pytest
 
 from tests.unit.components.manifests.validation import config_problems
-from tests.unit.components.recording import Program, declare
+from tests.unit.components.recording import Program, declare, declare_once
 from valkey_components.settings import parse
 
 SIDECAR = {"name": "proxy", "image": "example.com/proxy:1"}
@@ -31,7 +31,7 @@ def test_built_in_containers_merge_by_name() -> None:
         "resources": {"limits": {"ephemeral-storage": "1Gi"}},
     }
     agent = {"name": "agent", "securityContext": {"runAsUser": 2000, "readOnlyRootFilesystem": None}}
-    before = containers(declare())
+    before = containers(declare_once())
     after = containers(declare(containers=[server, agent], volumes=[{"name": "extra", "emptyDir": {}}]))
     assert list(after) == list(before)
     old = before["server"]
@@ -233,6 +233,6 @@ SLOW_FAILOVER = {"config": {"cluster-manual-failover-timeout": 60_500}}
     ],
 )
 def test_grace_period_is_derived_or_honored(config: dict[str, Any], seconds: int, *, too_short: bool) -> None:
-    result = declare("cluster", **config)
+    result = declare("cluster", shards=1, allowFewShards=True, **config)
     assert result.template()["spec"]["terminationGracePeriodSeconds"] == seconds
     assert ("GracePeriodTooShort" in result["SlotAssignment sessions"].inputs.get("warnings", {})) is too_short

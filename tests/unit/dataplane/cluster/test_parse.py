@@ -118,6 +118,7 @@ def test_only_primary_without_slots_and_keys_is_empty(node_line: str, databases:
     assert not is_empty_primary(errors.ReplyTimeoutError("late"), databases.encode())
 
 
+@pytest.mark.slow
 def test_node_line_cache_is_bounded() -> None:
     # During a migration in a large cluster, each observation yields dozens of new lines.
     def lines(first: int, last: int) -> str:

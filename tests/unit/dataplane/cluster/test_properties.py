@@ -87,7 +87,7 @@ def replicate_wrong_primary(world: World, member: Member, data: st.DataObject) -
 
 
 @settings(
-    max_examples=examples(quick=40, full=100), suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
+    max_examples=examples(quick=20, full=100), suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
 )
 @given(data=st.data())
 def test_planner_converges_safely_from_any_state(data: st.DataObject) -> None:
@@ -105,7 +105,7 @@ def test_planner_converges_safely_from_any_state(data: st.DataObject) -> None:
     assert_converged(world)
 
 
-@settings(max_examples=examples(quick=40, full=100))
+@settings(max_examples=examples(quick=20, full=100))
 @given(data=st.data())
 def test_planner_converges_when_plans_are_partly_applied(data: st.DataObject) -> None:
     """Any pass may be interrupted, as long as some steps are applied."""
@@ -123,7 +123,7 @@ def test_planner_converges_when_plans_are_partly_applied(data: st.DataObject) ->
     assert_converged(world)
 
 
-@settings(max_examples=examples(quick=30, full=100))
+@settings(max_examples=examples(quick=15, full=100))
 @given(data=st.data())
 def test_lost_slots_are_not_reassigned_without_consent(data: st.DataObject) -> None:
     """Slots whose copies are all gone stay unowned, and the other shards keep their keys."""
@@ -153,7 +153,7 @@ def test_lost_slots_are_not_reassigned_without_consent(data: st.DataObject) -> N
     assert_converged(world)
 
 
-@settings(max_examples=examples(quick=20, full=100))
+@settings(max_examples=examples(quick=10, full=100))
 @given(data=st.data())
 def test_all_copies_are_kept_when_majority_is_permanently_lost(data: st.DataObject) -> None:
     shards = data.draw(st.integers(2, 4))
@@ -176,7 +176,7 @@ def test_all_copies_are_kept_when_majority_is_permanently_lost(data: st.DataObje
     assert_converged(world)
 
 
-@settings(max_examples=examples(quick=30, full=100))
+@settings(max_examples=examples(quick=15, full=100))
 @given(data=st.data())
 def test_takeover_recovers_from_lost_majority_without_data_loss(data: st.DataObject) -> None:
     """The Pods of the lost primaries may stay absent or return empty."""

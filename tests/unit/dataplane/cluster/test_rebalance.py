@@ -36,7 +36,7 @@ def batch_limits() -> Iterator[None]:
         yield
 
 
-EXAMPLES = settings(max_examples=examples(quick=15, full=60))
+EXAMPLES = settings(max_examples=examples(quick=7, full=60))
 
 
 def partial_plan(data: st.DataObject, next_plan: Steps[Action]) -> Steps[Action]:
@@ -214,6 +214,7 @@ def test_max_parallel_limits_concurrent_sources(*, atomic: bool) -> None:
     assert len(set[Member]().union(*sources)) == 3, "every shard is a source eventually"
 
 
+@pytest.mark.slow
 def test_large_scale_out_migrates_fewest_slots() -> None:
     """64 shards need several `CLUSTER MEET` batches. The maximum shard count would take the model ten seconds."""
     before = planned_layout(16)

@@ -372,9 +372,9 @@ class World:
             self._lose(node, other.slots)
             if not node.slots and node.member.shard == other.member.shard:
                 node.role, node.primary_id, node.linked = Role.REPLICA, other.node_id, False
-        for i, peer in list(node.known.items()):
+        for i, peer in list(node.known.items()) if other.slots else ():
             # Replace only entries that overlap. Copying all of them would dominate the run time.
-            if peer.config_epoch <= other.epoch and peer.slots.bits & other.slots.bits:
+            if i != other.node_id and peer.config_epoch <= other.epoch and peer.slots.bits & other.slots.bits:
                 node.known[i] = replace(peer, slots=peer.slots - other.slots)
         node.known[other.node_id] = self._peer(other)
 

@@ -106,7 +106,7 @@ def _apply_server_event(world: World, data: st.DataObject, event: str, member: o
 
 
 @given(spec=specs(), aof_enabled=st.booleans(), data=st.data())
-@settings(max_examples=examples(quick=100, full=300))
+@settings(max_examples=examples(quick=50, full=300))
 def test_any_state_converges_or_blocks_with_remedy(
     *, spec: ReplicationSpec, aof_enabled: bool, data: st.DataObject
 ) -> None:
@@ -143,7 +143,7 @@ def test_any_state_converges_or_blocks_with_remedy(
 
 
 @given(replicas=st.integers(1, 3), aof_enabled=st.booleans(), data=st.data())
-@settings(max_examples=examples(quick=100, full=200))
+@settings(max_examples=examples(quick=50, full=200))
 def test_newest_data_survives_restart_of_all_members(*, replicas: int, aof_enabled: bool, data: st.DataObject) -> None:
     """All members restart from disks of different ages."""
     world = World(ReplicationSpec("t", replicas))

@@ -63,7 +63,7 @@ def worlds(draw: st.DrawFn) -> World:
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestWarning")
-@settings(max_examples=examples(quick=50, full=200))
+@settings(max_examples=examples(quick=25, full=200))
 @given(world=worlds(), data=st.data())
 def test_planner_converges_when_plans_are_partly_applied(world: World, data: st.DataObject) -> None:
     for attempt in range(MAX_PASSES):

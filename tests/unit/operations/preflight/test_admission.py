@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.unit.components.input_values import bucket
-from tests.unit.components.recording import Engine, Program, declare
+from tests.unit.components.recording import Engine, Program, declare, declare_once
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import storage_inputs
@@ -68,7 +68,7 @@ def cluster(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     [
         ("failover", {"backup": bucket()}, {"StatefulSet", "CronJob"}),
         ("cluster", {}, {"StatefulSet"}),
-        ("cluster", {"workloadType": "Deployment"}, {"Deployment"}),
+        ("cluster", {"workloadType": "Deployment", "replicas": 0}, {"Deployment"}),
     ],
 )
 def test_every_workload_declares_the_admitted_values(
@@ -88,7 +88,7 @@ def test_every_workload_declares_the_admitted_values(
 
 
 def test_outdated_mutation_does_not_override_the_spec(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Engine, "preflight", {"mutations": find_mutations(change({}, cluster.inputs(declare())))})
+    monkeypatch.setattr(Engine, "preflight", {"mutations": find_mutations(change({}, cluster.inputs(declare_once())))})
     changed = declare(resources={"requests": {"cpu": "2"}, "limits": {"memory": "1Gi"}})
     assert pod_spec(changed["StatefulSet sessions-s0"].inputs)["containers"][0]["resources"]["requests"] == {"cpu": "2"}
 
@@ -100,11 +100,11 @@ def test_outdated_mutation_does_not_override_the_spec(cluster: Cluster, monkeypa
 )
 def test_other_changes_are_not_adopted(cluster: Cluster, mutate: Mutate) -> None:
     cluster.mutate = mutate
-    assert find_mutations(change({}, cluster.inputs(declare()))) == {}
+    assert find_mutations(change({}, cluster.inputs(declare_once()))) == {}
 
 
 def test_failed_dry_run_keeps_the_previous_result(cluster: Cluster) -> None:
-    inputs = cluster.inputs(declare())
+    inputs = cluster.inputs(declare_once())
     previous = find_mutations(change({}, inputs))
     assert previous["sessions-s0/server/requests/cpu=100m"] == "250m"
     cluster.status = 500
@@ -112,11 +112,11 @@ def test_failed_dry_run_keeps_the_previous_result(cluster: Cluster) -> None:
 
 
 def test_only_a_replication_group_on_openshift_needs_the_restricted_permission(cluster: Cluster) -> None:
-    group = cluster.inputs(declare("replica"))
+    group = cluster.inputs(declare_once("replica"))
     cluster.is_allowed = False
     assert not check_restricted_endpoints(parse_preflight(group))
     cluster.is_openshift = True
-    assert not check_restricted_endpoints(parse_preflight(cluster.inputs(declare("cluster"))))
+    assert not check_restricted_endpoints(parse_preflight(cluster.inputs(declare_once("cluster"))))
     with pytest.raises(ChangeRefusedError, match="endpointslices/restricted"):
         check_restricted_endpoints(parse_preflight(group))
     cluster.is_allowed = True

@@ -89,7 +89,7 @@ def _replace_primary(draw: st.DrawFn, world: World, former: Member) -> None:
     record_failover(world, successor, knows=knows)
 
 
-@settings(max_examples=examples(quick=50, full=200))
+@settings(max_examples=examples(quick=25, full=200))
 @given(worlds())
 def test_cluster_recovers_without_serving_stale_data(case: tuple[World, dict[Member, Fault], int]) -> None:
     world, faults, primary_ordinal = case
@@ -172,7 +172,7 @@ OTHERS = st.fixed_dictionaries(
 WAITED = st.sampled_from([0.0, 2.0, 5.0, 20.0, 70.0, 700.0, 3100.0])
 
 
-@settings(max_examples=examples(quick=200, full=500))
+@settings(max_examples=examples(quick=60, full=500))
 @given(PRIMARY, st.none() | REPLICA, OTHERS, WAITED)
 def test_every_hold_ends_at_its_reported_timeout(
     me: MemberStatus, peer: MemberStatus | None, others: dict[Member, MemberStatus], waited_s: float
@@ -197,7 +197,7 @@ def serves_without_warning(me: MemberStatus, peers: dict[Member, MemberStatus], 
     return isinstance(decision, Start) and not decision.warning and not decision.release_slots and serves
 
 
-@settings(max_examples=examples(quick=200, full=500))
+@settings(max_examples=examples(quick=60, full=500))
 @given(PRIMARY, st.none() | REPLICA, OTHERS, WAITED)
 def test_start_without_warning_implies_no_known_newer_data(
     me: MemberStatus, peer: MemberStatus | None, others: dict[Member, MemberStatus], waited_s: float
@@ -215,7 +215,7 @@ def test_start_without_warning_implies_no_known_newer_data(
     assert not any(newer_owners(me.node_id, me.slots - taken, me.config_epoch, peers))
 
 
-@settings(max_examples=examples(quick=200, full=500))
+@settings(max_examples=examples(quick=60, full=500))
 @given(PRIMARY, REPLICA, OTHERS, WAITED, st.none() | WAITED)
 def test_takeover_requires_held_primary_and_known_data(
     peer: MemberStatus, me: MemberStatus, others: dict[Member, MemberStatus], down_s: float, forced_s: float | None
@@ -229,7 +229,7 @@ def test_takeover_requires_held_primary_and_known_data(
         assert isinstance(recovered, PromoteNow), "a replica with data takes over once its empty primary is held"
 
 
-@settings(max_examples=examples(quick=200, full=500))
+@settings(max_examples=examples(quick=60, full=500))
 @given(PRIMARY, REPLICA, OTHERS, WAITED, WAITED)
 def test_primary_and_replica_never_both_serve_without_warning(
     me: MemberStatus, peer: MemberStatus, others: dict[Member, MemberStatus], waited_s: float, down_s: float

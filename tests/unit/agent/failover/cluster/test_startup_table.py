@@ -98,10 +98,11 @@ AOF_STATES = (State.RUNNING, State.EMPTY, State.RDB, State.AOF, State.ABSENT)
 
 @pytest.mark.parametrize("pair", list(product(AOF_STATES, repeat=2)), ids=lambda pair: f"{pair[0].name}-{pair[1].name}")
 @pytest.mark.parametrize("remembered", [True, None])
+@pytest.mark.hypothesis
 def test_aof_without_last_writes(pair: Pair, *, remembered: bool | None) -> None:
     # Without a recorded sync state, the replica's slightly newer AOF is not trusted to be newer.
     slack = 0 if remembered else 1
-    for others in OTHER_SHARDS:
+    for others in OTHER_SHARDS[: examples(quick=1, full=len(OTHER_SHARDS))]:
         check(world_of(members(pair, *others), recorded_synced=remembered), (pair, *others), slack=slack)
 
 

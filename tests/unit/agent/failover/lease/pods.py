@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from tests.unit.agent.failover.lease.servers import PORT, Server, host_of
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.lease.controller import LeaseController
-from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, PersistentState, Timing
+from valkeyctl.agent.failover.lease.fencing import PersistentState, Timing
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
 from valkeyctl.agent.failover.lease.peers import PEER_TIMEOUT_S
 from valkeyctl.agent.log import Log
@@ -294,7 +294,7 @@ class Pod:
         world, server = self.world, self.world.servers.get(self.member)
         if server is None or not server.alive or self.without_lease:
             return
-        role, *until = (self.run / FENCE_FILE).read_text().split()
+        role, *until = self.fence._path.read_bytes().decode().split()
         if role == "primary" and world.now * 100 >= int(until[0]) + WATCHDOG_S * 100:
             world.kill_server(self.member)
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from tests.budget import variants
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
 from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.model import Member
@@ -69,7 +70,7 @@ def test_write_deadline_counts_from_before_lease_renewal(world: World) -> None:
     assert world.primary in (ONE, TWO), world.logs()
 
 
-@pytest.mark.parametrize("thaws_after_s", [2.0, 7.0, 7.8, 8.2, 8.6, 9.0])
+@pytest.mark.parametrize("thaws_after_s", variants([2.0, 7.0, 7.8, 8.2, 8.6, 9.0], quick=[2.0, 7.8, 8.6]))
 def test_delayed_promotion_is_covered_by_watchdog(world: World, thaws_after_s: float) -> None:
     """The server freezes on `REPLICAOF NO ONE` and runs it late, after the next poll. Then the agent freezes."""
     frozen: list[Member] = []

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import closing, contextmanager
 
+import pytest
+
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
 from valkeyctl.kube.leases.primary import DATA_LOSS_ANNOTATION
 
@@ -82,6 +84,7 @@ def test_briefly_disconnected_replica_is_promoted() -> None:
         assert world.primary == ONE, world.logs()
 
 
+@pytest.mark.slow
 def test_disconnected_replica_is_promoted_if_primary_disk_is_empty() -> None:
     with partitioned_for(600.0) as world:
         world.run(30.0)
@@ -100,6 +103,7 @@ def test_best_replica_without_api_access_is_awaited_for_limited_time(world: Worl
     assert world.primary == ONE, world.logs()
 
 
+@pytest.mark.slow
 def test_data_loss_annotation_allows_promoting_stale_replica() -> None:
     with partitioned_for(600.0) as world:
         world.run(30.0)

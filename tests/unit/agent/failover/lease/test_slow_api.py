@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from tests.budget import variants
 from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World, simulated
 from valkeyctl.agent.failover.lease.fencing import DEMOTE_MARGIN_S
 
 WRITE_S = 3.0
 MAX_GAP_S = 20.0 - WRITE_S
 """The promised bound, less the write of the EndpointSlice, which the simulation lacks."""
-at_each_phase_of_a_renewal = pytest.mark.parametrize("after_s", [0.4, 7.0, 8.8])
+at_each_phase_of_a_renewal = pytest.mark.parametrize("after_s", variants([0.4, 7.0, 8.8], quick=[8.8]))
 
 
 def slow_down(world: World, for_s: float) -> None:
