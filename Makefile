@@ -15,7 +15,7 @@ endif
 .PHONY: help venv require-root up down env status policy check format golden constraints docs site dist
 
 help:  ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 venv:  ## create or update the Python environment in .venv
 	@./dev/local/venv.sh

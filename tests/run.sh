@@ -3,7 +3,13 @@
 # revision, part, `passed` or `failed`, seconds, and the time at which it ended. Exits with 1 if a part failed.
 # An argument may name several parts. Those run two at a time with one worker each, so that no core waits for a part's last test.
 # With RESUME=1, a part is not run again if its latest run on this revision passed.
+# `--next TEXT`, before the parts, ends the summary with that line.
 set -euo pipefail
+next=""
+if [[ ${1:-} == --next ]]; then
+  next=$2
+  shift 2
+fi
 export runs=tests/.results/runs.tsv summary=tests/.results/summary.tsv
 mkdir -p "${runs%/*}"
 touch "$runs"
@@ -49,6 +55,7 @@ done
 awk '$3 == "failed" {print "tests/.results/" $2 ".xml"}' "$summary" | while read -r report; do
   grep -soP ' name="[^"]*"(?=[^>]*><(failure|error) )|<(failure|error) message="[^"]{0,1500}' "$report" | head -6 || true
 done
-awk -v total="$SECONDS" '
+echo
+awk -v total="$SECONDS" -v last_line="$next" '
   {printf "%-16s %s %6.1f min  revision %.8s\n", $2, $3, $4 / 60, $1; failed += $3 != "passed"}
-  END {printf "%-23s %6.1f min\n", "elapsed", total / 60; exit failed > 0}' "$summary"
+  END {printf "%-23s %6.1f min\n", "elapsed", total / 60; if (last_line) print last_line; exit failed > 0}' "$summary"

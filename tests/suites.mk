@@ -1,7 +1,9 @@
 # The test suites, included by the Makefile. Each suite is one pytest command. See CONTRIBUTING.md.
 
-# `make test` runs these, always all of them and in this order.
-SUITES := unit core journeys node-loss
+# `make test` runs QUICK_SUITES, and `make test-e2e` E2E_SUITES: always all of them, and in this order.
+QUICK_SUITES := unit core
+E2E_SUITES := journeys node-loss
+SUITES := $(QUICK_SUITES) $(E2E_SUITES)
 # `make test-full` runs FULL_PARTS, and `make test-compat` COMPAT_PARTS. Together they contain every other test.
 # PAIRED_PARTS run two at a time, the longest first. Each of the others needs both cores, or the cluster to itself.
 PROCESS_PARTS := properties integration dataplane dataplane-large agent agent-faults
@@ -17,12 +19,15 @@ PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tes
 E2E = $(PYTEST) --timeout=2700
 
 .NOTPARALLEL:
-.PHONY: test test-full test-compat chaos coverage list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
+.PHONY: test test-e2e test-full test-compat chaos coverage list-parts valkey-server local-cluster $(addprefix test-,$(SUITES) $(PARTS))
 $(addprefix test-,$(SUITES) $(PARTS)): venv
 
-test:  ## the tests for every change: unit, core, journeys and node-loss (about 25 minutes)
+test: valkey-server  ## the unit tests, and the core tests on Valkey processes, without Kubernetes (under ten minutes)
 	$(if $(PART),$(error `make test` always runs whole. To run a part, use `make test-full PART=$(PART)`))
-	@tests/run.sh $(SUITES)
+	@tests/run.sh --next 'These tests use no Kubernetes. `make test-e2e` runs `pulumi up` on a local cluster.' $(QUICK_SUITES)
+
+test-e2e:  ## the journeys and the loss of a node, with `pulumi up` on the local cluster
+	@tests/run.sh $(E2E_SUITES)
 
 RUN_PARTS = $(if $(filter-out $(PARTS),$(PART)),$(error There is no part "$(PART)". Set PART to one of: $(PARTS)))tests/run.sh
 
@@ -40,10 +45,14 @@ chaos: local-cluster  ## run the fault campaign of SEED=… (about 20 minutes); 
 coverage: venv  ## measure the branch coverage of the suites unit and core, or of PART=…, into build/coverage
 	rm -rf build/coverage
 	trap '$(PY) -m coverage combine --quiet; $(PY) -m coverage report; $(PY) -m coverage html' EXIT; \
-	  make --keep-going PY='$(PY) -m coverage run' $(addprefix test-,$(or $(PART),unit core))
+	  make --keep-going PY='$(PY) -m coverage run' $(addprefix test-,$(or $(PART),$(QUICK_SUITES)))
 
 list-parts:  ## print the parts of `make test-full` and `make test-compat`
 	@printf '%s\n' $(PARTS)
+
+# Before pytest, so that a missing server is one error, and its download counts toward no test's timeout.
+valkey-server: venv
+	@$(PY) -m tests.prerequisites
 
 local-cluster: venv  ## create or repair the local Kubernetes cluster, without deploying a stack
 	@$(PY) -m dev.local up
@@ -56,6 +65,8 @@ test-unit:
 
 test-core:
 	$(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent
+
+# --- make test-e2e ----------------------------------------------------------------------------------------------------
 
 # Two journeys at a time keep two cores busy. The longest ones, which have the most steps, start first.
 test-journeys: local-cluster

@@ -1,4 +1,4 @@
-# `make test` on every change. Once a week, each part of `make test-full` and `make test-compat`, and the newest Pulumi SDKs.
+# `.ci/run` on every change. Once a week, each part of `make test-full` and `make test-compat`, and the newest Pulumi SDKs.
 # The local cluster needs root, because it creates network namespaces and cgroups.
 name: test
 

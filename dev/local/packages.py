@@ -35,17 +35,21 @@ class Requirement:
     """The file that shows that a package without programs is installed. A host without APT does not need it."""
 
 
+UNPACKING = (
+    Requirement("debian-archive-keyring", (), apt_file=DEBIAN_KEYRING),
+    Requirement("mmdebstrap", ("mmdebstrap",)),
+)
+"""The packages that unpack an image or a server. `make test` needs no others."""
 REQUIREMENTS = (
+    *UNPACKING,
     Requirement("conntrack", ("conntrack",)),
     Requirement("containerd", ("containerd", "containerd-shim-runc-v2", "ctr"), services=("containerd",)),
     Requirement("containernetworking-plugins", ()),  # Not on PATH; see cni_folder().
-    Requirement("debian-archive-keyring", (), apt_file=DEBIAN_KEYRING),
     Requirement("ethtool", ("ethtool",)),
     Requirement("iproute2", ("ip",)),
     Requirement("ipset", ("ipset",)),
     Requirement("iptables", ("iptables", "iptables-save")),
     Requirement("kmod", ("modprobe",)),
-    Requirement("mmdebstrap", ("mmdebstrap",)),
     Requirement("mount", ("mount",)),
     Requirement("procps", ("sysctl",)),
     Requirement("runc", ("runc",)),

@@ -44,7 +44,7 @@ class VersionCatalog:
 
 def probe(version: str) -> VersionCatalog:
     """Query the server of a minor version, such as "9.1", for its directives."""
-    binary = servers.binary(version)
+    binary = servers.fetched(version)
     with tempfile.TemporaryDirectory() as folder, running(binary, folder) as client:
         values = cast("dict[str, str]", client.config_get("*"))
         start_only = frozenset(name for name, value in values.items() if not _can_be_set(client, name, value))

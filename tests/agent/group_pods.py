@@ -22,6 +22,7 @@ from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventuall
 from tests.dataplane.servers import PORT, new_address
 from tests.desired_states import group_state
 from tests.operation import ProgressLog
+from tests.prerequisites import PRIVATE_MOUNTS
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components.manifests import rbac
 from valkeyctl.agent.env import HOSTS_VARIABLE
@@ -128,7 +129,7 @@ class GroupPods(Pods):
     @property
     def command_prefix(self) -> tuple[str, ...]:
         """The command prefix that runs a process in a mount namespace with the test's hosts file."""
-        return ("unshare", "--mount", "sh", "-c", _MOUNT_HOSTS, str(self.root / "hosts"))
+        return (*PRIVATE_MOUNTS, "sh", "-c", _MOUNT_HOSTS, str(self.root / "hosts"))
 
     @property
     def api(self) -> Api:

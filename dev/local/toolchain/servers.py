@@ -1,10 +1,12 @@
 """Server binaries for the tests and the catalog of directives: each supported Valkey minor version, and one Redis.
 
-They are Debian's and conda-forge's builds. Each is fetched into the cache on first use, with its libraries, so it does
-not depend on the host's release. That needs root, and installs no service on the host.
+A `valkey-server` on PATH serves for its own minor version. The others are Debian's and conda-forge's builds. Each is
+fetched into the cache on first use, with its libraries, so it does not depend on the host's release. Unpacking Debian's
+needs root, and installs no service on the host.
 """
 
 import hashlib
+import os
 import subprocess
 import urllib.request
 from pathlib import Path
@@ -16,7 +18,7 @@ from ..images import rootfs
 from ..images.recipes import VALKEY_SUITES, Debian
 from ..paths import cache_dir
 from ..progress import Progress
-from . import conda
+from . import conda, host_tools
 
 #: The `version` of the server from which the tests import data.
 REDIS = "redis-7.0"
@@ -38,29 +40,58 @@ _TIMEOUT_S = 120
 
 
 def binary(version: str) -> Path:
-    """Return the server of a Valkey minor version, such as "9.1", or of `REDIS`. Idempotent. Raises BuildError."""
+    """Return the server of a Valkey minor version, such as "9.1", or of `REDIS`. Idempotent. Raises LocalError."""
+    return _on_path(version) or fetched(version)
+
+
+def fetched(version: str) -> Path:
+    """Return the server in the cache, whatever is on PATH. Idempotent. Raises LocalError."""
     fetch = {"8.0": _unpack_backport, "9.0": _install_from_conda, REDIS: _unpack_redis}.get(version, _unpack_valkey)
     entry = cache_dir() / "servers" / version
     make_once(entry, lambda work_dir: fetch(work_dir / entry.name))
     return entry / _SERVER
 
 
-def cli() -> Path:
-    """Return the valkey-cli of Valkey 8.1. Idempotent. Raises BuildError."""
-    return binary("8.1").with_name("valkey-cli")
+def cli(version: str = "8.1") -> Path:
+    """Return the valkey-cli that comes with the server of a minor version. Idempotent. Raises LocalError."""
+    # Only the server of the backport has a launcher.
+    return binary("8.1" if version == "8.0" else version).with_name("valkey-cli")
+
+
+def _on_path(version: str) -> Path | None:
+    """Return the `valkey-server` on PATH if it has this minor version, and `valkey-cli` is in the same directory."""
+    if version == REDIS:
+        return None
+    major, minor = map(int, version.split("."))
+    server = host_tools.find(
+        host_tools.ToolRequirement("valkey-server", ("--version",), (major, minor), (major, minor + 1))
+    )
+    return server if server is not None and server.with_name("valkey-cli").exists() else None
+
+
+def _unpack(source: Debian, root: Path) -> None:
+    """Unpack Debian packages into `root`, whose name is the server's version."""
+    if os.geteuid() != 0:
+        raise BuildError(
+            f"cannot install version {root.name} of the server for the tests",
+            cause="PATH has no valkey-server and valkey-cli of that version, and only root can unpack Debian's",
+            fix="put both on PATH, for example from the conda-forge package valkey-server, or run the tests as root",
+        )
+    progress = Progress()
+    packages.ensure(progress, packages.UNPACKING)
+    with progress.step(f"Unpacking version {root.name} of the server"):
+        rootfs.unpack(source, root, log_name=f"server-{root.name}")
 
 
 def _unpack_valkey(root: Path) -> None:
     """Unpack the packages of which the local cluster's image of that version is built."""
-    packages.ensure(Progress())
-    rootfs.unpack(Debian(VALKEY_SUITES[root.name], ("valkey-tools",)), root, log_name=f"valkey-{root.name}-server")
+    _unpack(Debian(VALKEY_SUITES[root.name], ("valkey-tools",)), root)
     _add_launcher(root, _VALKEY_PROGRAM)
     _add_launcher(root, "valkey-cli", "bin/valkey-cli")
 
 
 def _unpack_backport(root: Path) -> None:
-    packages.ensure(Progress())
-    rootfs.unpack(_BACKPORT_LIBRARIES, root, log_name="valkey-8.0")
+    _unpack(_BACKPORT_LIBRARIES, root)
     url, package = f"{rootfs.mirror_of(root).rstrip('/')}/{_BACKPORT}", root.with_name("valkey-tools.deb")
     try:
         with urllib.request.urlopen(url, timeout=_TIMEOUT_S) as response:  # noqa: S310
@@ -76,8 +107,7 @@ def _unpack_backport(root: Path) -> None:
 
 
 def _unpack_redis(root: Path) -> None:
-    packages.ensure(Progress())
-    rootfs.unpack(Debian("bookworm", ("redis-server",)), root, log_name="redis")
+    _unpack(Debian("bookworm", ("redis-server",)), root)
     _add_launcher(root, "redis-server")
 
 

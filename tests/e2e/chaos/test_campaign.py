@@ -7,7 +7,7 @@ from tests.e2e.chaos.plan import Action, steps_of
 from tests.e2e.harness.sandbox import Sandbox
 
 SEED = 1
-#: The journeys of `make test` do these to every topology. `make chaos` includes them.
+#: The journeys of `make test-e2e` do these to every topology. `make chaos` includes them.
 COVERED = {Action.SETTINGS, Action.SWITCHOVER, Action.SCALE, Action.KILL_SERVER, Action.DELETE_POD}
 
 

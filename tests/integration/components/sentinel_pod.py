@@ -72,7 +72,7 @@ class SentinelPod:
             "VALKEY_SENTINEL_SECRETS": str(self.folder / "secrets"),
             "VALKEY_DATA": str(self.folder / "data"),
             "VALKEY_SERVER": program,
-            "VALKEY_CLI": str(cli()),
+            "VALKEY_CLI": str(cli(self.line)),
             "VALKEY_PORT": str(self.port),
         }
 

@@ -82,7 +82,7 @@ class Pod:
             "VALKEY_SECRET": str(self.secret),
             "VALKEY_RUN": str(self.folder / "run"),
             "VALKEY_SERVER": str(binary(self.line)),
-            "VALKEY_CLI": str(cli()),
+            "VALKEY_CLI": str(cli(self.line)),
             "VALKEY_PORT": str(self.port),
             "VALKEY_BUS_PORT": str(self.port + 10_000),
         }

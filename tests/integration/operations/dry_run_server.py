@@ -17,7 +17,7 @@ def real_server(version: str, folder: Path) -> Status:
     tools = folder / "bin"
     tools.mkdir()
     (tools / "valkey-server").symlink_to(binary(version))
-    (tools / "valkey-cli").symlink_to(cli())
+    (tools / "valkey-cli").symlink_to(cli(version))
 
     def run(spec: Object) -> Object:
         container = spec["containers"][0]

@@ -1,4 +1,4 @@
-"""The Makefile's test suites: coverage of all test files, selection with PART, and the record of runs."""
+"""The Makefile's test suites: coverage of all test files, and the record of runs."""
 
 import os
 import re
@@ -21,7 +21,7 @@ def make(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 def pytest_commands(*arguments: str) -> list[list[str]]:
     runs = [
-        line.replace("'", "").split()
+        re.sub(r"--next '.*?'|'", "", line).split()
         for line in make(*arguments).stdout.splitlines()
         if line.startswith("tests/run.sh ")
     ]
@@ -44,21 +44,11 @@ def marker_expressions(commands: list[list[str]], file: Path) -> list[str]:
 
 
 def test_every_test_belongs_to_a_suite() -> None:
-    commands = pytest_commands("test", "test-full", "test-compat")
-    complete = ([""], ["hypothesis or slow", "not slow"], ["core", "not core"], ["exclusive", "not exclusive"])
+    commands = pytest_commands("test", "test-e2e", "test-full", "test-compat")
+    complete = ([""], ["", "hypothesis"], ["core", "not core"], ["exclusive", "not exclusive"])
     files = [path.relative_to(CHECKOUT) for path in (CHECKOUT / "tests").rglob("test_*.py")]
     assert files
     assert [str(file) for file in files if marker_expressions(commands, file) not in complete] == []
-
-
-def test_unit_tests_report_before_any_tool_is_built() -> None:
-    assert make("test").stdout.startswith("tests/run.sh unit ")
-    assert "-m dev.local" not in make("test-unit").stdout
-
-
-def test_part_selects_a_single_suite() -> None:
-    (command,) = pytest_commands("test-full", "PART=scaling")
-    assert command[-1] == "tests/e2e/scaling"
 
 
 class Checkout:
@@ -106,9 +96,10 @@ def test_failures_are_repeated_at_the_end(tmp_path: Path) -> None:
     Checkout(tmp_path)
     (tmp_path / "test_one.py").write_text("def test_good(): pass\ndef test_bad(): raise OSError('no disk')\n")
     env = {"PATH": os.environ["PATH"], "a": f"{sys.executable} -m pytest --junit-xml=tests/.results/a.xml >/dev/null"}
-    command = [CHECKOUT / "tests/run.sh", "a", "b"]
+    command = [CHECKOUT / "tests/run.sh", "--next", "Run more.", "a", "b"]
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
-    assert re.search(r'ran b\n name="test_bad"\n.*OSError: no disk\na +failed', result.stdout), result.stdout
+    assert re.search(r'ran b\n name="test_bad"\n.*OSError: no disk\n\na +failed', result.stdout), result.stdout
+    assert result.stdout.endswith(" min\nRun more.\n")
 
 
 def test_paired_parts_run_at_the_same_time_and_are_recorded_separately(tmp_path: Path) -> None:
