@@ -64,7 +64,7 @@ test-unit:
 	$(PYTEST) -n 3 --dist loadfile -m 'not slow' tests/unit
 
 test-core:
-	$(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent
+	TEST_NEWEST_ONLY=1 $(PYTEST) -n 4 --dist worksteal -m 'core and not slow' tests/integration tests/dataplane tests/agent
 
 # --- make test-e2e ----------------------------------------------------------------------------------------------------
 
@@ -81,20 +81,20 @@ test-properties:
 	$(PYTEST) -n 2 --dist worksteal --timeout=900 --hypothesis-profile=full -m 'hypothesis or slow' tests/unit
 
 test-integration:
-	$(PYTEST) -n 4 --dist worksteal -m 'not core' tests/integration
+	$(PYTEST) -n 4 --dist worksteal -m 'not core or slow' tests/integration
 
 test-dataplane:
-	$(PYTEST) -n 6 --dist worksteal -m 'not core' tests/dataplane --ignore=tests/dataplane/large
+	$(PYTEST) -n 6 --dist worksteal -m 'not core or slow' tests/dataplane --ignore=tests/dataplane/large
 
 # More than a hundred servers at a time.
 test-dataplane-large:
-	$(PYTEST) -m 'not core' tests/dataplane/large
+	$(PYTEST) -m 'not core or slow' tests/dataplane/large
 
 test-agent:
-	$(PYTEST) -n 2 --dist worksteal -m 'not core' tests/agent --ignore=tests/agent/faults
+	$(PYTEST) -n 2 --dist worksteal -m 'not core or slow' tests/agent --ignore=tests/agent/faults
 
 test-agent-faults:
-	$(PYTEST) -n 2 --dist worksteal -m 'not core' tests/agent/faults
+	$(PYTEST) -n 2 --dist worksteal -m 'not core or slow' tests/agent/faults
 
 # The core again, on the two minor versions that no other part uses. It needs root and micromamba to fetch them.
 test-versions:

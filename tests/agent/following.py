@@ -21,6 +21,7 @@ from tests.unit.kube import pod_builders
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import system_credentials, system_secret_name
+from valkeyctl.kube.leases.primary import DEFAULT_DURATION_S
 from valkeyctl.kube.leases.reconcile import ensure_lease
 from valkeyctl.kube.records.desired_state import KEY, ensure_desired_state, read_desired_state, render_desired_state
 from valkeyctl.kube.records.status import ensure_status
@@ -28,7 +29,6 @@ from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 SECRETS = f"/api/v1/namespaces/{NAMESPACE}/secrets"
 SOURCE_PASSWORD = "the source's password"  # noqa: S105 - only for the test server
-LEASE_DURATION_S = 5
 
 
 @contextmanager
@@ -172,7 +172,7 @@ class LoadBalancer(Background):
 def new_instance(version: str, replicas: int, *, lease: bool = True, **settings: str) -> Generator[FollowingPods]:
     """Start the Pods of an instance on which `pulumi up` has not run yet."""
     desired = group_state(
-        OWNER, INSTANCE, "replica", replicas, port=PORT, automatic_failover_s=LEASE_DURATION_S if lease else None
+        OWNER, INSTANCE, "replica", replicas, port=PORT, automatic_failover_s=DEFAULT_DURATION_S if lease else None
     )
     stopping = threading.Event()
     pods = FollowingPods(ReplicationSpec(INSTANCE, replicas), version, settings, desired=desired)

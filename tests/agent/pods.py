@@ -193,7 +193,8 @@ class Pod:
                 env=self.environment,
                 stdout=log,
                 stderr=log,
-                start_new_session=True,
+                # Not a new session: the kernel's autogroups would favor each server over all agents together.
+                process_group=0,
             )
 
     def _restart(self) -> None:

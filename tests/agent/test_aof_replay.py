@@ -11,7 +11,7 @@ import pytest
 
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, group_pods
 from tests.agent.pods import PASSWORD, Pod, Pods, eventually
-from tests.core import core_on, each_version
+from tests.core import each_version
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
@@ -83,7 +83,9 @@ def test_cluster_node_loads_everything_at_each_start(version: str, entry: dict[s
             pod.kill_server()
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
+@pytest.mark.slow
 def test_default_gains_no_rights_if_the_agent_dies_during_loading(version: str) -> None:
     with single_server(version) as pods:
         pod = pods.pods[FIRST]

@@ -54,7 +54,7 @@ def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str) -> No
 
 
 @pytest.mark.core
-@pytest.mark.parametrize(("topology", "settings"), [(LEASE, AOF), (SENTINEL, RDB)])
+@pytest.mark.parametrize(("topology", "settings"), [(LEASE, AOF), pytest.param(SENTINEL, RDB, marks=pytest.mark.slow)])
 def test_group_replica_sets_damaged_files_aside_and_resyncs(
     version: str, topology: str, settings: dict[str, str]
 ) -> None:

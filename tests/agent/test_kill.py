@@ -10,7 +10,7 @@ import pytest
 from tests.agent import cluster
 from tests.agent.pods import Pods, eventually
 from tests.agent.writer import Writer
-from tests.core import core_on
+from tests.core import core_on_newest
 from tests.dataplane import cluster_helpers as dataplane
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
@@ -21,7 +21,7 @@ RDB = {"save": "3600 1"}
 AOF = {"appendonly": "yes"}
 
 
-@core_on("9.1")
+@core_on_newest
 def test_agents_promote_replicas_when_most_primaries_are_killed(version: str) -> None:
     """No majority can vote. One primary has an old RDB on disk, and the other nothing. Both rejoin as replicas."""
     with Pods(SPEC, version, RDB) as pods:
@@ -84,7 +84,7 @@ def test_primary_killed_before_its_agent_has_seen_the_cluster_finds_its_replica(
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("settings", [RDB, AOF], ids=["RDB", "AOF"])
+@pytest.mark.parametrize("settings", [pytest.param(RDB, marks=pytest.mark.slow), AOF], ids=["RDB", "AOF"])
 def test_data_on_disk_survives_kill_of_all_servers(version: str, settings: dict[str, str]) -> None:
     """Kill all servers at once. Each shard must resume from its most recent copy on disk."""
     with Pods(SPEC, version, settings) as pods:

@@ -36,6 +36,7 @@ def test_switchover_updates_endpoints_and_labels_and_disconnects_clients(version
 
 
 @pytest.mark.core
+@pytest.mark.slow
 def test_replicas_follow_a_replaced_pod_while_dns_has_its_former_address(version: str) -> None:
     with formed_group(version, LEASE) as (pods, keys):
         pods.dns_is_cached = True
@@ -64,6 +65,7 @@ def test_recovery_without_last_primary_volume_needs_data_loss_consent() -> None:
 
 
 @pytest.mark.core
+@pytest.mark.slow
 def test_restart_of_all_pods_with_volumes_keeps_data() -> None:
     with formed_group("9.1", LEASE, **AOF) as (pods, keys):
         pods.restart_all()

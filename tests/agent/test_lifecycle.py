@@ -23,6 +23,7 @@ PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
 
 
 @pytest.mark.core
+@pytest.mark.slow
 def test_server_does_not_restart_until_agent_is_back() -> None:
     """The server must not restart without an agent. Valkey's own election promotes its replica meanwhile."""
     with Pods(SPEC, "9.1") as pods:

@@ -19,7 +19,7 @@ from tests.agent.following import new_instance, source_input, source_server
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, GroupPods, run_prestop
 from tests.agent.pods import NAMESPACE, Pod, eventually
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, MANUAL, SENTINEL, formed_group
-from tests.core import core_on
+from tests.core import core_on_newest
 from tests.dataplane.servers import PORT
 from tests.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
@@ -137,7 +137,7 @@ def test_long_pause_for_an_essential_fork_causes_no_failover(version: str, topol
         assert pods.has_keys(SECOND, keys | pods.fill(60))
 
 
-@core_on("9.1")
+@core_on_newest
 def test_guard_keeps_a_longer_pause_and_allows_a_switchover(version: str) -> None:
     with formed_group(version, LEASE, replicas=1) as (pods, keys):
         pod = pods.pods[FIRST]

@@ -18,7 +18,7 @@ from tests.agent.pods import NAMESPACE, Pods, eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.reconnecting_client import Client, writer
 from tests.agent.scraping import promotions
-from tests.core import core_on
+from tests.core import each_version
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkeyctl.agent.server.client import Command
@@ -79,7 +79,7 @@ def assert_nothing_lost(pods: GroupPods, primary: Member, client: Client, name: 
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("mode", ["lease", pytest.param("manual", marks=pytest.mark.slow), "sentinel"])
 def test_clients_are_closed_once_and_get_no_error(mode: str, version: str) -> None:
     with running(mode, version) as (pods, sentinels), ExitStack() as stack:
         routes = {"service": through_service(pods, 0.0), "slow": through_service(pods, PROXY_LAG_S)}
@@ -168,7 +168,9 @@ def test_data_survives_the_loss_of_the_target_that_a_sentinel_has_selected(lost:
         assert pods.has_keys(pods.primaries()[0], keys), pods.logs()
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
+@pytest.mark.slow
 def test_blocked_cluster_clients_are_redirected(version: str) -> None:
     with Pods(cluster.SPEC, version) as pods, ExitStack() as stack:
         cluster.form(pods)

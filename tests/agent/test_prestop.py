@@ -13,7 +13,7 @@ from tests.agent import cluster
 from tests.agent.pods import PASSWORD, Pods, eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.writer import Writer
-from tests.core import core_on, each_version
+from tests.core import core_on_newest, each_version
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
@@ -38,7 +38,7 @@ def epoch(pods: Pods) -> str:
     return next(line for line in str(pods.execute(REPLICA, "CLUSTER", "INFO")).splitlines() if "current_epoch" in line)
 
 
-@core_on("9.1")
+@core_on_newest
 def test_prestop_switchover_loses_no_writes(version: str) -> None:
     with Pods(SPEC, version) as pods:
         cluster.form(pods)

@@ -153,6 +153,7 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
 
 
 @pytest.mark.core
+@pytest.mark.slow
 def test_single_member_over_tls_with_an_acl_user(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca", parent=Authority(tmp_path / "root"))
     certificate, key = map(str, authority.pair("old.example"))

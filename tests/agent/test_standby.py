@@ -120,7 +120,9 @@ def _fail_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.core
 def test_switchover_loses_no_write_and_the_fence_survives_restarts() -> None:
-    with site("9.1", 1) as east, site("9.1", 1) as west:
+    # Valkey's defaults. The fence waits for equal offsets, which a PING in every second prevents on a slow machine.
+    link = {"repl-ping-replica-period": "10", "repl-timeout": "60"}
+    with site("9.1", 1, **link) as east, site("9.1", 1, **link) as west:
         east.promote()
         east.write("first")
         assert west.follow(east) == ""

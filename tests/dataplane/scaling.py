@@ -17,8 +17,12 @@ from valkeyctl.dataplane.model import Migration, Spec
 from valkeyctl.dataplane.view import View
 
 LONG_TIMEOUT_S = 120.0
-#: Pairs of minor version and slot migration method.
-MIGRATION_CASES = [("9.1", "auto"), ("9.1", "keys"), ("8.1", "auto")]
+#: Pairs of minor version and slot migration method. Key by key, thousands of slots take ten times as long.
+MIGRATION_CASES = [
+    ("9.1", "auto"),
+    pytest.param("9.1", "keys", marks=pytest.mark.slow),
+    pytest.param("8.1", "auto", marks=pytest.mark.slow),
+]
 each_migration_method = pytest.mark.parametrize(
     ("version", "method"), MIGRATION_CASES, ids=["9.1 atomic", "9.1 key by key", "8.1"]
 )

@@ -24,7 +24,7 @@ import valkey
 from valkey.crc import key_slot
 
 from dev.local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - imported from here by the tests
-from dev.local.toolchain.servers import binary
+from dev.local.toolchain.servers import binary as installed_binary
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.dataplane.wait import Poll
@@ -41,6 +41,13 @@ READY_S = 60.0
 
 SpecT = TypeVar("SpecT")
 _counter = itertools.count(1)
+
+
+def binary(version: str) -> Path:
+    """Return the server of a minor version, or of `REDIS`. In `make test`, fail for any other than `NEWEST`."""
+    is_available = version == NEWEST or not os.environ.get("TEST_NEWEST_ONLY")
+    assert is_available, f"`make test` has only Valkey {NEWEST}; mark this test of {version} as `slow`"
+    return installed_binary(version)
 
 
 def eventually(condition: Callable[[], object], timeout_s: float = READY_S) -> None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from dev.bench.relay import DistantDialer
-from tests.core import core_on
+from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.scaling import LONG_TIMEOUT_S, assert_no_write_lost, formed_spec, meet_all, start_new_members
@@ -47,7 +47,8 @@ def test_distant_migration_loses_no_write() -> None:
         assert_no_write_lost(fleet, written, keys)
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
 def test_target_that_stalls_in_a_pipeline_blocks_the_source_for_one_timeout(
     version: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import cast
 
-from tests.core import core_on
+from tests.core import core_on_newest
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind
@@ -29,7 +29,7 @@ def slot_map(fleet: Fleet, member: Member) -> set[tuple[str, int]]:
     return {(node[0], int(node[1])) for entry in ranges for node in entry[2:]}
 
 
-@core_on("9.1")
+@core_on_newest
 def test_external_addresses_are_used_only_by_clients(version: str) -> None:
     """Slots migrate, a member is replaced and every Pod IP changes, and then the nodes announce their Pods again."""
     port = PORT if version.startswith("8.") else 30079

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tests.core import core_on, each_version
+from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
 from tests.operation import ProgressLog
@@ -45,7 +45,8 @@ def test_node_timeout_is_shortened_during_formation_and_restored(version: str) -
             assert fleet.execute(member, "CONFIG", "GET", "cluster-node-timeout") == ["cluster-node-timeout", "15000"]
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
 def test_explicit_layout_is_formed_and_then_receives_only_reads(version: str) -> None:
     layout, secret = parse_layout({0: "0-99,16000-16383", 1: "100-9999", 2: "10000-15999"}), "pa ss w0rd"
     with Fleet(Spec("t", 3, 1, layout, explicit=True), version, password=secret) as fleet:
@@ -65,7 +66,7 @@ def required_commands(version: str) -> list[str]:
     return [*CLUSTER_COMMANDS, *(CLUSTER_COMMANDS_SINCE_9 if version.startswith("9.") else ())]
 
 
-@core_on("9.1")
+@core_on_newest
 def test_required_commands_suffice_to_form_and_repair(version: str) -> None:
     """A user with only the listed commands can form and repair the cluster without an ACL denial."""
     spec = cluster_helpers.spec_of(3, 1, node_timeout_ms=15000)

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from tests.core import core_on, each_version
+from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, eventually
 from tests.operation import ProgressLog
@@ -40,7 +40,8 @@ def test_empty_replacement_of_primary_becomes_replica_after_failover(version: st
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
 def test_manual_commands_are_reverted_without_consent(version: str) -> None:
     """Even if all slots of a shard were deleted, its keys still exist."""
     with Fleet(SPEC, version) as fleet:
@@ -168,7 +169,8 @@ def test_slot_open_only_on_replica_is_closed(version: str) -> None:
         assert None not in cluster_helpers.read(fleet, list(keys)).values()  # some values were overwritten above
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
 def test_half_migrated_slot_returns_to_desired_shard(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         before, _ = formed(fleet)

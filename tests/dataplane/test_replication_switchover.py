@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 import valkey
 
-from tests.core import core_on
+from tests.core import each_version
 from tests.dataplane import replication_group
 from tests.dataplane.background import Background
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
@@ -70,7 +70,8 @@ class Interrupted:
         return replies
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
 def test_interrupted_switchover_never_leaves_two_writable_servers(
     version: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on, each_version
+from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.killer import Killed
 from tests.dataplane.redirecting_client import writing
@@ -49,6 +49,19 @@ def test_scale_out_and_in_loses_no_write(version: str, method: str, shards: int)
             scale(fleet, formed_spec(3, first.replicas, planned_layout(3, many.layout), method), reports)
         assert_no_write_lost(fleet, written, keys)
         assert any(re.match(r"(\d+) of \1 slots migrated", line.text) for line in reports.lines)
+
+
+@pytest.mark.core
+def test_key_by_key_migration_loses_no_write(version: str) -> None:
+    """The short variant of the test above, with 120 slots."""
+    three = replace(formed_spec(3, method="keys"), explicit=True, node_timeout_ms=5000)
+    with Fleet(three, version, {"cluster-node-timeout": "5000"}) as fleet:
+        cluster_helpers.run_fresh(fleet)
+        keys = cluster_helpers.write(fleet, Member(0, 0), LAYOUTS[4][3] & three.layout[0], 200)
+        with writing(fleet) as written:
+            scale(fleet, replace(three, shards=4, layout=LAYOUTS[4]))
+            scale(fleet, three)
+        assert_no_write_lost(fleet, written, keys)
 
 
 def run_and_kill_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: str) -> None:
@@ -132,12 +145,13 @@ def test_shard_scaling_survives_interruption_after_any_step(version: str, shards
 
 
 @pytest.mark.core
-def test_key_on_source_and_target_keeps_source_value() -> None:
+@each_version
+def test_key_on_source_and_target_keeps_source_value(version: str) -> None:
     """After an aborted `MIGRATE`, the target has a stale copy of a key that the source has since updated."""
-    with Fleet(THREE, "8.1") as fleet:
+    with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        spec = start_new_members(fleet, FOUR)
+        spec = start_new_members(fleet, replace(formed_spec(4, 0, LAYOUTS[4], "keys"), explicit=True))
         meet_all(fleet, spec)
         source, target = Member(0, 0), Member(3, 0)
         slot = min(spec.layout[3] & THREE.layout[0])
@@ -298,7 +312,7 @@ def test_no_slots_migrate_if_function_restore_fails(version: str) -> None:
         assert fleet.execute(Member(3, 0), "FUNCTION", "LIST") != []
 
 
-@core_on("9.1")
+@core_on_newest
 def test_removed_members_are_reset_and_can_rejoin_immediately(version: str) -> None:
     first = formed_spec(4, 1)
     with Fleet(first, version) as fleet:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on, each_version
+from tests.core import each_version
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, Writer
 from tests.dataplane.sentinels import ReplicationGroup
 from tests.dataplane.servers import eventually
@@ -65,7 +65,8 @@ def test_promoted_replica_is_reported_primary_during_failover(group: Replication
     assert failovers > 1 or not reported.uncertain
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
 def test_switchover_loses_no_acknowledged_write(group: ReplicationGroup) -> None:
     spec = group.spec
     for wanted in (THIRD, FIRST):

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on
+from tests.core import core_on_newest
 from tests.dataplane import cluster_helpers
 from tests.dataplane.background import Background
 from tests.dataplane.redirecting_client import RedirectingClient
@@ -92,7 +92,7 @@ class SlowLearner(Background):
             time.sleep(pause_s)
 
 
-@core_on("9.1")
+@core_on_newest
 def test_drained_node_is_not_reset_while_it_redirects_clients(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A reset node replies CLUSTERDOWN. The client needs 3 s to learn the new owners of its 60 slots."""
     # On a busy machine, the client could take longer than the default limit of the wait.

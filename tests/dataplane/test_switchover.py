@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 import valkey
 
-from tests.core import core_on
+from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
@@ -39,7 +39,7 @@ def switchover_message(shard: int) -> str:
     return f"s{shard}-1: switch over from s{shard}-0 (CLUSTER FAILOVER)"
 
 
-@core_on("9.1")
+@core_on_newest
 def test_switchover_loses_no_acknowledged_write(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         cluster_helpers.run_fresh(fleet)
@@ -153,7 +153,8 @@ def test_frozen_replica_does_not_block_switchover_of_other_shards(version: str) 
         assert roles(cluster_helpers.run(fleet, SWITCHED)) == {0: 1, 1: 1, 2: 1}
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
 def test_scale_in_switches_over_before_removing_replicas(version: str) -> None:
     wide = cluster_helpers.spec_of(3, 2, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
     with Fleet(wide, version) as fleet:

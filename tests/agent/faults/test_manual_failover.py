@@ -11,7 +11,7 @@ import valkey
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, group_pods, run_prestop
 from tests.agent.pods import NAMESPACE, eventually
 from tests.agent.topologies import MANUAL, formed_group
-from tests.core import core_on
+from tests.core import each_version
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkeyctl.dataplane.errors import DeadlineExceededError
@@ -84,7 +84,9 @@ def test_removed_role_label_and_endpoints_are_restored(version: str) -> None:
         eventually(lambda: pods.settled(FIRST), pods, 90)
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
+@pytest.mark.slow
 def test_prestop_switches_over(version: str) -> None:
     with formed_group(version, MANUAL) as (pods, keys):
         with pods.open_connection(FIRST) as client:

@@ -8,7 +8,7 @@ from tests.agent import topologies
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, run_prestop, seconds_until
 from tests.agent.group_sentinels import KEY, NAME, mount_sentinel_secret, sentinel_group
 from tests.agent.pods import NAMESPACE, eventually
-from tests.core import core_on, each_version
+from tests.core import core_on_newest, each_version
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
@@ -23,7 +23,7 @@ MAX_ROUTING_DELAY_S = 2.0
 FAILOVER_TIMEOUT_S = 60.0
 
 
-@core_on("9.1")
+@core_on_newest
 def test_routing_follows_failover_and_former_primary_rejoins(version: str) -> None:
     with sentinel_group(version) as (pods, sentinels):
         keys = pods.fill()
@@ -36,7 +36,8 @@ def test_routing_follows_failover_and_former_primary_rejoins(version: str) -> No
         assert {path.rpartition("/")[2] for _, path in pods.forbidden_requests()} <= {"events"}
 
 
-@core_on("9.1")
+@core_on_newest
+@pytest.mark.slow
 def test_prestop_switches_over_without_losing_writes(version: str) -> None:
     with sentinel_group(version) as (pods, sentinels), pods.open_connection(FIRST) as client:
         keys = pods.fill()

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.core import core_on
+from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD
 from tests.dataplane.scaling import LIBRARY, fill, formed_spec, scale
@@ -47,7 +47,8 @@ class OnMessage(Reporter):
             self._action()
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
 def test_cluster_is_backed_up_from_its_replicas(version: str, tmp_path: Path) -> None:
     storage = DirectoryStorage(tmp_path)
     with cluster(version, 2, 1) as fleet:
@@ -143,7 +144,7 @@ def key_of_source(fleet: Fleet, keys: dict[str, str]) -> str:
     return next(key for key in keys if fleet.slot(key) in fleet.spec.layout[0])
 
 
-@core_on("9.1")
+@core_on_newest
 def test_shards_that_a_migration_changes_are_taken_again(version: str, tmp_path: Path) -> None:
     """Without that, the keys that move from the stored shard to the new one would be in the backup twice."""
     storage = DirectoryStorage(tmp_path)

@@ -11,7 +11,7 @@ import pytest
 import valkey
 from typer.testing import CliRunner, Result
 
-from tests.core import core_on
+from tests.core import core_on_newest
 from tests.dataplane.background import Background
 from tests.dataplane.cluster_helpers import key_in
 from tests.dataplane.cluster_helpers import run as reconcile
@@ -45,7 +45,8 @@ def valkeyctl(fake: FakeApi, folder: Path, command: str, *options: str) -> Resul
     return CliRunner().invoke(app, [command, *where, *options], catch_exceptions=False)
 
 
-@core_on("9.1")
+@core_on_newest
+@pytest.mark.slow
 def test_hot_shard_is_found_and_rebalanced(fake: FakeApi, version: str, tmp_path: Path) -> None:
     run = partial(valkeyctl, fake, tmp_path)
     with running(fake, version) as env:

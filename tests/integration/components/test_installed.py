@@ -12,8 +12,6 @@ import pytest
 from tests.package import CHECKOUT, install_package, isolated_python_path
 from valkey_components.manifests.pod.code import server_code
 
-pytestmark = pytest.mark.core
-
 PROGRAM = """
 import pulumi
 from pulumi.runtime import mocks

@@ -16,9 +16,10 @@ import pytest
 import valkey
 
 from dev.local.toolchain.servers import cli
-from tests.core import core_on
+from tests.core import core_on_newest, each_version
 from tests.dataplane.servers import VERSIONS, binary, peak_resident_kb
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.timeouts import TIMEOUT_S
 from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data, start_hash
 from valkey_components.manifests.pod.code import server_code
@@ -39,6 +40,8 @@ PASSWORDS = {
     "control characters": "a\tb\rc\x01d",
     "500 characters": "x" * 500,
 }
+PASSWORD_KINDS = [pytest.param(password, id=kind, marks=pytest.mark.slow) for kind, password in PASSWORDS.items()]
+ALL_KINDS = pytest.param(f" {''.join(PASSWORDS.values())}\n\n", id="all kinds")
 
 
 class Pod:
@@ -92,7 +95,7 @@ class Pod:
         with (self.folder / "log").open("ab") as log:
             script = str(self.folder / "config" / "start.sh")
             self.process = subprocess.Popen(["sh", script], env=self.environment, stdout=log, stderr=log)
-        deadline = time.monotonic() + 10
+        deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline and self.process.poll() is None:
             try:
                 socket.create_connection(("127.0.0.1", self.port), 1).close()
@@ -164,10 +167,10 @@ def pod(version: str, tmp_path: Path) -> Iterator[Pod]:
     created.kill_all()
 
 
-@core_on("9.1")
-@pytest.mark.parametrize("kind", PASSWORDS)
-def test_any_password_works_and_is_not_leaked(kind: str, version: str, tmp_path: Path) -> None:
-    password = PASSWORDS[kind].encode()
+@core_on_newest
+@pytest.mark.parametrize("text", [ALL_KINDS, *PASSWORD_KINDS])
+def test_any_password_works_and_is_not_leaked(text: str, version: str, tmp_path: Path) -> None:
+    password = text.encode()
     pod = Pod(tmp_path, version, password)
     try:
         pod.start()
@@ -193,7 +196,7 @@ def test_any_password_works_and_is_not_leaked(kind: str, version: str, tmp_path:
     assert password not in (tmp_path / "agent.log").read_bytes()
 
 
-@core_on("9.1")
+@core_on_newest
 def test_runtime_files_are_accessible_only_to_owner_and_group(pod: Pod) -> None:
     pod.start()
     paths = list((pod.folder / "run").rglob("*"))
@@ -204,7 +207,7 @@ def test_runtime_files_are_accessible_only_to_owner_and_group(pod: Pod) -> None:
         assert path.stat().st_mode & (needed | 0o007) == needed, path
 
 
-@core_on("9.1")
+@core_on_newest
 def test_server_announces_pod_address_and_names(pod: Pod) -> None:
     pod.start()
     config = pod.client().config_get("cluster-announce-*")
@@ -235,7 +238,7 @@ def test_temporary_files_of_a_killed_server_are_removed(pod: Pod, command: str, 
     _eventually(lambda: pod.sh("cli.sh", "dbsize").stdout == "1\n")
 
 
-@core_on("9.1")
+@core_on_newest
 @pytest.mark.parametrize("sync_is_unfinished", [True, False])
 def test_start_keeps_the_aof_and_the_sign_of_an_unfinished_sync(pod: Pod, *, sync_is_unfinished: bool) -> None:
     data, unfinished = pod.folder / "data", f"{AOF_DIRECTORY}/{TEMPORARY_AOF}"
@@ -254,7 +257,7 @@ def test_start_keeps_the_aof_and_the_sign_of_an_unfinished_sync(pod: Pod, *, syn
     assert f"{AOF_DIRECTORY}/temp-appendonly.aof.manifest" not in files
 
 
-@core_on("9.1")
+@core_on_newest
 @pytest.mark.parametrize(("content", "reason"), [(b"", "the password is empty"), (None, "a file is missing")])
 def test_server_does_not_start_without_password(pod: Pod, content: bytes | None, reason: str) -> None:
     pod.secret.chmod(0o640)
@@ -268,7 +271,7 @@ def test_server_does_not_start_without_password(pod: Pod, content: bytes | None,
     assert result.stderr == f"start.sh: {reason}: {pod.secret}\n"
 
 
-@core_on("9.1")
+@core_on_newest
 def test_server_is_live_before_it_is_ready(pod: Pod) -> None:
     assert pod.sh("probe.sh", "live").returncode == 1
     pod.start_agent()
@@ -282,7 +285,9 @@ def test_server_is_live_before_it_is_ready(pod: Pod) -> None:
     assert pod.probe("/alive") == (200, "all threads are running")
 
 
-@core_on("8.1")
+@pytest.mark.core
+@each_version
+@pytest.mark.slow
 def test_new_data_reuses_the_memory_of_flushed_data(pod: Pod) -> None:
     """As in a full sync or a restore. By default, jemalloc keeps that memory resident for seconds, and takes more."""
     pod.start()
@@ -351,7 +356,7 @@ def test_loading_server_is_live_but_not_ready(pod: Pod) -> None:
     assert "loading" in reason
 
 
-@core_on("9.1")
+@core_on_newest
 def test_replica_is_ready_only_while_it_is_a_good_copy(version: str, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
@@ -387,7 +392,7 @@ def test_start_hash_changes_only_for_settings_that_need_restart(change: dict[str
     assert (plain != other) == differs
 
 
-def _eventually(condition: Callable[[], bool], timeout_s: float = 15) -> None:
+def _eventually(condition: Callable[[], bool], timeout_s: float = TIMEOUT_S) -> None:
     deadline = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < deadline, "timed out"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import valkey
 
-from tests.dataplane.servers import VERSIONS
+from tests.core import each_version
 from tests.integration.components.sentinel_pod import (
     CLIENT_PASSWORD,
     HOST,
@@ -108,7 +108,7 @@ def test_script_fails_on_empty_or_multiline_password(pod: SentinelPod, password:
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_sentinel_keeps_id_and_epochs_across_restarts(tmp_path: Path, version: str) -> None:
     pod = SentinelPod(tmp_path / "pod", version)
     pod.state_file.write_text("\n".join(VALID_STATE) + "\n")
@@ -130,7 +130,7 @@ def test_sentinel_keeps_id_and_epochs_across_restarts(tmp_path: Path, version: s
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
     pod = SentinelPod(tmp_path / "pod", version)
     try:

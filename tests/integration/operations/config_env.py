@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.servers import PORT, VERSIONS, Fleet
+from tests.core import VERSION_PARAMS
+from tests.dataplane.servers import PORT, Fleet
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
@@ -20,7 +21,7 @@ SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a pat
 BEFORE = {"hz": "10", "locale-collate": ""}
 
 
-@pytest.fixture(scope="module", params=VERSIONS)
+@pytest.fixture(scope="module", params=VERSION_PARAMS)
 def fleet(request: pytest.FixtureRequest) -> Iterator[Fleet]:
     with Fleet(SPEC, request.param, password=PASSWORD) as running:
         running.start()

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.servers import NEWEST, VERSIONS, Fleet
+from tests.core import VERSION_PARAMS
+from tests.dataplane.servers import NEWEST, Fleet
 from tests.example_module import compile_module
 from tests.integration.operations.config_env import (
     BEFORE,
@@ -139,7 +140,7 @@ def test_no_job_runs_if_running_server_accepts_directive(fake: FakeApi, servers:
     assert node.jobs == []
 
 
-@pytest.fixture(params=VERSIONS)
+@pytest.fixture(params=VERSION_PARAMS)
 def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRunNode:
     return DryRunNode(fake, real_server(request.param, tmp_path))
 

@@ -142,7 +142,10 @@ def test_running_servers_adopt_the_replacement_of_a_deleted_secret(env: SyncEnv)
     assert [accepted_users(pod.address, PORT, new) for pod in env.pods] == [set(new)] * 2
 
 
-@pytest.mark.parametrize(("version", "anonymous"), [*((version, False) for version in VERSIONS), (VERSIONS[0], True)])
+@pytest.mark.parametrize(
+    ("version", "anonymous"),
+    [(VERSIONS[0], False), (VERSIONS[0], True), pytest.param(VERSIONS[-1], False, marks=pytest.mark.slow)],
+)
 def test_sentinel_changes_its_passwords_without_a_restart(
     fake: FakeApi, tmp_path: Path, version: str, *, anonymous: bool
 ) -> None:

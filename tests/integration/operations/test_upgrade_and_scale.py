@@ -52,6 +52,7 @@ def lines(env: RolloutEnv) -> set[str]:
 
 
 @pytest.mark.core
+@pytest.mark.slow
 def test_upgrade_finishes_before_slots_migrate_to_new_shard(older: RolloutEnv) -> None:
     declare_newer(older, 3)
     with Writer(older.fleet) as writer:

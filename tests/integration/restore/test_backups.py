@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests import example_module
+from tests.core import each_version
 from tests.dataplane.servers import NEWEST, REDIS, peak_resident_kb
 from tests.integration.restore.harness import (
     BACKUP,
@@ -46,10 +47,11 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 
 
 @pytest.mark.core
+@each_version
 def test_backup_of_a_cluster_is_restored_into_more_shards_and_into_a_replication_group(
-    pod: JobPod, scratch: ScratchServer
+    version: str, pod: JobPod, scratch: ScratchServer
 ) -> None:
-    with running("8.1", shards=3) as cluster:
+    with running(version, shards=3) as cluster:
         fill(cluster)
         store_backup(cluster, pod.storage)
         expected = cluster.contents()

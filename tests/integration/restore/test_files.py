@@ -64,7 +64,7 @@ def collections(elements: list[bytes], prefix: str = "") -> Iterator[Command]:
 
 
 @pytest.mark.core
-@pytest.mark.parametrize(("version", "shards"), [(NEWEST, 0), ("8.1", 2)])
+@pytest.mark.parametrize(("version", "shards"), [(NEWEST, 0), pytest.param("8.1", 2, marks=pytest.mark.slow)])
 def test_large_keys_of_all_types_arrive_in_small_commands(pod: JobPod, version: str, shards: int) -> None:
     limits = {"maxmemory": "64mb", "client-query-buffer-limit": "1mb"}
     with running(version) as origin, running(version, shards, **limits) as target, scratch_server(version) as scratch:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
+from tests.core import each_version
 from tests.dataplane.servers import NEWEST, PORT, REDIS, new_address
 from tests.integration.restore.conftest import DuringCopy
 from tests.integration.restore.harness import (
@@ -59,8 +60,9 @@ def test_redis_is_imported_without_being_modified(
 
 
 @pytest.mark.core
-def test_databases_are_copied_from_a_replica(pod: JobPod, target: Servers) -> None:
-    with running("8.1", replicas=1) as group:
+@each_version
+def test_databases_are_copied_from_a_replica(version: str, pod: JobPod, target: Servers) -> None:
+    with running(version, replicas=1) as group:
         fill(group)
         execute(group.first, ("SET", "key:1", "in database 15"), ("WAIT", 1, 0), database=15)
         replica = Servers(group.replicas)

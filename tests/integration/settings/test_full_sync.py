@@ -4,14 +4,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, cast
 
-from tests.core import core_on
+from tests.core import core_on_newest
 from tests.dataplane.servers import PORT, READY_S, Server, new_address
 from valkey_components import ReplicaArgs
 from valkey_components.config.render import settings_input
 from valkeyctl.dataplane.wait import Poll
 
 
-@core_on("9.1")
+@core_on_newest
 def test_replica_frees_its_old_data_before_it_loads_the_new(version: str, tmp_path: Path) -> None:
     """A background thread would race with the load, and a full replica has no memory for both datasets."""
     settings = settings_input(ReplicaArgs.model_validate({"version": version}))["live"]

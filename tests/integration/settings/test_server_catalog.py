@@ -9,6 +9,7 @@ import pytest
 import valkey
 
 from dev.tools.generate_catalog import TARGET, VersionCatalog, probe, render, running
+from tests.core import each_version
 from tests.dataplane.servers import VERSIONS, binary
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import base_file, live_file, settings_input
@@ -32,7 +33,8 @@ def test_every_minor_version_is_in_the_catalog() -> None:
     assert set(VERSIONS) <= set(SETTINGS) == set(RELEASES)
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
+@pytest.mark.slow
 def test_catalog_matches_real_server(version: str) -> None:
     assert probe(version) == CATALOGS[version]
 
@@ -41,7 +43,7 @@ def test_generated_catalog_file_is_up_to_date() -> None:
     assert TARGET.read_text() == render(CATALOGS)
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -62,7 +64,7 @@ def test_valid_value_is_accepted_by_server(version: str, name: str, value: str, 
     assert config_error(version, directive(name, value), tmp_path) is None
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -84,7 +86,7 @@ def test_invalid_value_is_rejected_by_server(version: str, name: str, value: str
     assert config_error(version, directive(name, value), tmp_path) is not None
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 @pytest.mark.parametrize("persistent", [False, True])
 def test_server_accepts_rendered_config(version: str, persistent: bool, tmp_path: Path) -> None:  # noqa: FBT001
     args = ClusterArgs.model_validate(
@@ -112,7 +114,7 @@ def test_reserved_section_contains_only_reserved_directives() -> None:
         assert [name for name in reserved if not reserved_reason(name)] == []
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_live_config_contains_only_mutable_settings(version: str) -> None:
     args = ClusterArgs.model_validate({"version": version, "config": {"maxclients": 500, "tcp-backlog": 100}})
     names = {text.split(" ")[0] for text in live_file(args).splitlines() if text and not text.startswith("#")}
@@ -145,7 +147,7 @@ CANONICAL = {
 }
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_config_get_matches_desired_values_after_config_set(version: str, tmp_path: Path) -> None:
     live = settings_input(
         ClusterArgs.model_validate({"version": version, "config": CANONICAL, "persistence": {"size": "1Gi"}})
@@ -176,7 +178,7 @@ def config_error(line: str, text: str, folder: Path) -> str | None:
     return None if "no-such-setting-at-all" in output else output
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_server_reports_every_valid_extreme_as_it_was_set(version: str, tmp_path: Path) -> None:
     """A value that the server clamps or respells would look like drift forever."""
     # Extreme values of these would exhaust the test's machine or close its connection.
@@ -195,13 +197,13 @@ def test_server_reports_every_valid_extreme_as_it_was_set(version: str, tmp_path
                 client.config_set(name, DEFAULTS[version][name])
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_server_accepts_obsolete_directives(version: str, tmp_path: Path) -> None:
     for name in set(OBSOLETE_DIRECTIVES) - set(SETTINGS[version]):
         assert config_error(version, directive(name, "1"), tmp_path) is None
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 @pytest.mark.parametrize(
     ("name", "value"),
     [("maxmemory-clients", "0%"), ("save", "0900 01"), ("latency-tracking-info-percentiles", "99.99999999")],
@@ -213,7 +215,7 @@ def test_respelled_value_is_not_drift(version: str, name: str, value: str, tmp_p
         assert changed_settings({name: desired}, client.config_get(name)) == {}
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_each_live_setting_has_one_name_apart_from_the_known_aliases(version: str, tmp_path: Path) -> None:
     kinds = {name: SETTINGS[version][name].split()[0] for name in DEFAULTS[version] if name not in ALIASES}
     names = [name for name, kind in kinds.items() if kind in ("int", "memory") and not reserved_reason(name)]
@@ -227,7 +229,7 @@ def test_each_live_setting_has_one_name_apart_from_the_known_aliases(version: st
                 assert {ALIASES.get(other, other) for other in changed} == {name}
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 @pytest.mark.parametrize("model", [ClusterArgs, ReplicaArgs])
 def test_accepted_value_of_a_reserved_setting_is_the_one_in_use(
     version: str, model: type[ClusterArgs | ReplicaArgs]
