@@ -43,7 +43,8 @@ def fill(pods: Pods, shard: int, count: int = 50) -> dict[str, str]:
     with pods.client(Member(shard, 0)) as client:
         for key, value in keys.items():
             client.set(key, value)
-        assert client.wait(1, 5000) == 1
+        if pods.spec.replicas:
+            assert client.wait(1, 5000) == 1
     return keys
 
 

@@ -83,7 +83,6 @@ class GroupPod(Pod):
             "VALKEY_DECLARED": str(self.group.root / KEY),
             "POD_UID": self.address,
             "NODE_NAME": f"node{self.member.ordinal}",
-            "KUBECONFIG": str(self.folder / "kubeconfig"),
             HOSTS_VARIABLE: str(self.folder / "hosts"),
         }
 

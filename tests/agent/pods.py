@@ -140,6 +140,8 @@ class Pod:
         """The environment variables that the Pod template gives both containers."""
         return {
             "PATH": os.environ["PATH"],
+            # Otherwise the agent would contact the cluster in the developer's ~/.kube/config.
+            "KUBECONFIG": str(self.folder / "kubeconfig"),
             "POD_NAME": self.name,
             "POD_NAMESPACE": NAMESPACE,
             "POD_IP": self.address,

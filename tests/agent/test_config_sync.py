@@ -213,28 +213,37 @@ def test_password_rotation_under_load_causes_no_errors(fake: FakeApi, tmp_path: 
             eventually(lambda: client.info("replication")["master_link_status"] == "up")
         stop, failures, writes = threading.Event(), list[Exception](), [0]
 
+        def is_within_grace() -> bool:
+            """Return whether the old password must be valid. Later clients are expected to have reread the Secret."""
+            return time.monotonic() < changed_at + ROTATION.grace_s
+
+        def write_over_new_connection() -> None:
+            try:
+                with primary.client(first) as short_lived:
+                    short_lived.incr("coming")
+            except (valkey.AuthenticationError, valkey.ResponseError):
+                if is_within_grace():
+                    raise
+
         def load() -> None:
             """Write over one persistent connection, and over new connections that use the old password."""
             with primary.client(first) as persistent:
                 while not stop.is_set():
                     try:
                         persistent.incr("staying")
-                        if time.monotonic() < until[0]:
-                            with primary.client(first) as short_lived:
-                                short_lived.incr("coming")
+                        if is_within_grace():
+                            write_over_new_connection()
                     except valkey.ValkeyError as error:
                         failures.append(error)
                     writes[0] += 1
 
-        until = [float("inf")]
+        changed_at = float("inf")
         loader = threading.Thread(target=load, daemon=True)
         loader.start()
         changed_at = time.monotonic()
         env.write_secret(second)
         env.write_system_secret({user: user.encode() + second for user in SYSTEM_PASSWORDS})
         eventually(lambda: accepts(primary, second) and accepts(replica, second), lambda: env.logs)
-        # The old password stays valid for at least `grace_s`. Later clients are expected to have reread the Secret.
-        until[0] = changed_at + ROTATION.grace_s / 2
         eventually(lambda: replica.config_get_bytes("primaryauth") == REPLICATION.encode() + second, lambda: env.logs)
         eventually(lambda: not accepts(primary, first) and not accepts(replica, first), lambda: env.logs)
         assert time.monotonic() - changed_at >= ROTATION.grace_s

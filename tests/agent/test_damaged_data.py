@@ -13,6 +13,7 @@ from tests.agent.persistent_cluster import AOF, PRIMARY, REPLICA, SPEC, aof_rewr
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.core import each_version
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import record_data_loss_consent
 
@@ -38,12 +39,15 @@ def test_primary_with_corrupt_aof_sets_it_aside_and_resyncs_from_its_restarted_r
 
 
 @pytest.mark.core
-def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str) -> None:
+@pytest.mark.parametrize(("shards", "replicas"), [(1, 0), pytest.param(3, 1, marks=pytest.mark.slow)])
+def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str, shards: int, replicas: int) -> None:
     """The data must stay in place, so that repairing the file or adding memory brings it back."""
-    with Pods(replace(SPEC, formed=False), version, AOF) as pods:
+    spec = replace(SPEC, formed=False, shards=shards, replicas=replicas, layout=planned_layout(shards))
+    with Pods(spec, version, AOF) as pods:
         cluster.form(pods)
         keys = cluster.fill(pods, 0)
-        pods.pods[REPLICA].stop()
+        if replicas:
+            pods.pods[REPLICA].stop()
         pods.pods[PRIMARY].stop()
         append_zeros(pods.pods[PRIMARY])
         pods.pods[PRIMARY].start()

@@ -68,7 +68,9 @@ def test_promoted_replica_is_reported_primary_during_failover(group: Replication
 @pytest.mark.core
 @each_version
 def test_switchover_loses_no_acknowledged_write(group: ReplicationGroup) -> None:
-    spec = group.spec
+    # The default. With less, a stall of the machine starts a failover.
+    spec = replace(group.spec, parameters=replace(group.spec.parameters, down_after_ms=5000))
+    group.run(spec)
     for wanted in (THIRD, FIRST):
         with Writer(group) as writer:
             reports = ProgressLog()

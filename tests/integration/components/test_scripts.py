@@ -73,6 +73,8 @@ class Pod:
     def environment(self) -> dict[str, str]:
         return {
             "PATH": os.environ["PATH"],
+            # Otherwise the agent would contact the cluster in the developer's ~/.kube/config.
+            "KUBECONFIG": str(self.folder / "kubeconfig"),
             "POD_NAME": "sessions-s0-0",
             "POD_NAMESPACE": "data",
             "INSTANCE": "sessions",

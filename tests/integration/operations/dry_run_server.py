@@ -2,6 +2,8 @@
 
 import fcntl
 import os
+import re
+import shutil
 import subprocess
 import tempfile
 from pathlib import Path
@@ -24,14 +26,15 @@ def real_server(version: str, folder: Path) -> Status:
         env = {variable["name"]: _unescape_dollars(variable["value"]) for variable in container["env"]}
         workdir = folder / "dry-run"
         workdir.mkdir()
+        _link_utilities(container["command"], tools)
         # Unlike Pods, these processes share a network. Every server without a client port uses cluster bus port 10000,
         # so only one may run at a time.
-        with (Path(tempfile.gettempdir()) / "valkey-dry-run.lock").open("w") as lock_file:
+        with (Path(tempfile.gettempdir()) / f"valkey-dry-run-{os.geteuid()}.lock").open("w") as lock_file:
             fcntl.flock(lock_file, fcntl.LOCK_EX)
             result = subprocess.run(
                 [_unescape_dollars(argument) for argument in container["command"]],
                 cwd=workdir,
-                env={"PATH": f"{tools}:{os.environ['PATH']}", **env},
+                env={"PATH": str(tools), **env},
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 text=True,
@@ -41,6 +44,13 @@ def real_server(version: str, folder: Path) -> Status:
         return ended(result.returncode, result.stdout[-2048:] if result.returncode else "")
 
     return run
+
+
+def _link_utilities(command: list[str], tools: Path) -> None:
+    """Link the host's programs that `command` names into `tools`, except a Valkey that the host has installed."""
+    for word in set(re.findall(r"[\w-]+", " ".join(command))):
+        if not word.startswith(("valkey-", "redis-")) and (program := shutil.which(word)):
+            (tools / word).symlink_to(program)
 
 
 def _unescape_dollars(text: str) -> str:

@@ -104,7 +104,7 @@ def sentinel(replicas: int = 3) -> dict[str, Any]:
         "hosts": [f"sessions-sentinel-{n}.sessions-sentinel.valkey.svc:{SENTINEL_PORT}" for n in range(replicas)],
         "replicas": float(replicas),
         "quorum": float(replicas // 2 + 1),
-        "down_after_ms": 2000.0,
+        "down_after_ms": 5000.0,
         "failover_timeout_ms": 5000.0,
         "parallel_syncs": 2.0,
         "port": float(SENTINEL_PORT),

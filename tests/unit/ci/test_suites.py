@@ -45,7 +45,12 @@ def marker_expressions(commands: list[list[str]], file: Path) -> list[str]:
 
 def test_every_test_belongs_to_a_suite() -> None:
     commands = pytest_commands("test", "test-e2e", "test-full", "test-compat")
-    complete = ([""], ["", "hypothesis"], ["core and not slow", "not core or slow"], ["exclusive", "not exclusive"])
+    complete = (
+        [""],
+        ["hypothesis or slow", "not slow"],
+        ["core and not slow", "not core or slow"],
+        ["exclusive", "not exclusive"],
+    )
     files = [path.relative_to(CHECKOUT) for path in (CHECKOUT / "tests").rglob("test_*.py")]
     assert files
     assert [str(file) for file in files if marker_expressions(commands, file) not in complete] == []
