@@ -19,7 +19,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from valkeyctl.dataplane.memory_budget import MIB
 
 LIMIT = 256 * MIB
-MIN_THROUGHPUT_RATIO, MIN_DATA_PERCENT = 0.95, 60
+MIN_THROUGHPUT_RATIO, MIN_DATA_PERCENT = 0.95, 40
 REQUESTS = 500_000
 SYNC_TIMEOUT_S = 300
 

@@ -23,8 +23,8 @@ from tests.core import core_on_newest
 from tests.dataplane.servers import PORT
 from tests.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
+from valkeyctl.agent.memory.state import PROGRESS_S
 from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
-from valkeyctl.agent.server.datadir import TEMPORARY_AOF
 from valkeyctl.cli.memory import guard_conditions
 from valkeyctl.dataplane.auth.acl import ADMIN, REPLICATION
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
@@ -106,12 +106,9 @@ def throttle(pods: GroupPods, member: Member = FIRST) -> None:
     eventually(lambda: info(pods)["paused_actions"] == "write", pods)
 
 
-def start_first_aof(pods: GroupPods) -> None:
-    """Start a rewrite of about 10 s on s0-0, with the file that marks it as the first one."""
-    pods.execute(FIRST, "EVAL", "for n = 1, 10000 do server.call('set', n, n) end", 0)
-    directory = pods.pods[FIRST].folder / "data" / "appendonlydir"
-    directory.mkdir()
-    (directory / TEMPORARY_AOF).touch()
+def start_slow_rewrite(pods: GroupPods) -> None:
+    """Start a rewrite of about 6 s on s0-0."""
+    pods.execute(FIRST, "EVAL", "for n = 1, 6000 do server.call('set', n, n) end", 0)
     fork(pods, "BGREWRITEAOF", key_delay_us=900).close()
 
 
@@ -127,9 +124,9 @@ def conditions(pods: GroupPods) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("topology", [LEASE, SENTINEL])
-def test_long_pause_for_an_essential_fork_causes_no_failover(version: str, topology: str) -> None:
+def test_long_pause_causes_no_failover(version: str, topology: str) -> None:
     with formed_group(version, topology, replicas=1) as (pods, keys):
-        start_first_aof(pods)
+        start_slow_rewrite(pods)
         eventually(lambda: not has_child(pods) and info(pods)["paused_actions"] == "none", pods)
         eventually(lambda: max(stalls(pods), default=0) > LEASE_DURATION_S, pods, 5)
         assert (info(pods)["role"], info(pods)["aof_last_bgrewrite_status"]) == ("master", "ok")
@@ -170,13 +167,14 @@ def test_replica_pauses_its_primary_briefly_and_keeps_applying_the_stream(versio
         throttle(pods, SECOND)
         assert info(pods, SECOND)["paused_actions"] == "none"
         eventually(lambda: not has_child(pods, SECOND), pods)
-        assert max(stalls(pods)) < 2
+        eventually(lambda: stalls(pods), pods)
+        assert max(stalls(pods)) < PROGRESS_S + 1
         assert pods.settled(FIRST)
 
 
 def test_client_that_keeps_sending_during_the_pause_is_disconnected(version: str) -> None:
     with formed_group(version, MANUAL, replicas=1) as (pods, _):
-        start_first_aof(pods)
+        start_slow_rewrite(pods)
         eventually(lambda: info(pods)["paused_timeout_milliseconds"] > 2000, pods)
         with pods.open_connection(FIRST) as patient, pods.open_connection(FIRST) as streaming:
             patient.send(("SET", "patient", "1"))
@@ -190,7 +188,7 @@ def test_client_that_keeps_sending_during_the_pause_is_disconnected(version: str
             eventually(lambda: "queued in a pause" in conditions(pods).get("ClientsDisconnected", ""), pods)
 
 
-def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backlog(
+def test_blocked_full_sync_is_ended_for_the_replica_buffer_but_not_for_a_full_backlog(
     version: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def write(mib: int) -> None:
@@ -199,8 +197,8 @@ def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backl
 
     declare_limit(monkeypatch)
     with formed_group(version, MANUAL, replicas=1) as (pods, _), ExitStack() as connections:
-        # The backlog alone exceeds half of the replicas' buffer limit.
-        pods.execute(FIRST, "CONFIG", "SET", "client-output-buffer-limit", "replica 80mb 0 0")
+        # The backlog alone exceeds 70% of the replicas' buffer limit.
+        pods.execute(FIRST, "CONFIG", "SET", "client-output-buffer-limit", "replica 58mb 0 0")
         pods.execute(FIRST, "CONFIG", "SET", "repl-backlog-size", "42mb", "rdb-key-save-delay", 1_000_000)
         write(46)
         password = SYSTEM_PASSWORDS[REPLICATION].encode()
@@ -210,10 +208,10 @@ def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backl
         replica.send(("PSYNC", "?", "-1"))
         eventually(lambda: has_child(pods), pods)
         time.sleep(3)
-        assert "delaying writes" not in pods.pods[FIRST].log()
+        assert "memory:" not in pods.pods[FIRST].log()
         write(32)
         pods.execute(FIRST, "SET", "large", "x" * 12 * MIB)
-        eventually(lambda: info(pods)["paused_actions"] == "write", pods)
+        eventually(lambda: "ended a fork or full sync" in pods.pods[FIRST].log(), pods)
 
 
 @pytest.mark.parametrize("command", ["PSYNC ? -1", "SYNC", "BGSAVE"])
@@ -224,8 +222,8 @@ def test_guest_stalls_writes_briefly_and_fails_with_a_limit(version: str, comman
                 eventually(lambda: not has_child(pods), pods)
             report(pods.pods[FIRST], IDLE)
             time.sleep(1)  # The agent must read the usage before the next fork.
-        assert 1 < max(stalls(pods)) < 2
-        assert sum(stalls(pods)) < 6
+        assert 1 < max(stalls(pods)) < PROGRESS_S + 1
+        assert len(stalls(pods)) == 1, "the retries get no wait"
         eventually(lambda: "a memory limit of about" in conditions(pods).get("ChildProcessEnded", ""), pods)
         assert pods.has_keys(SECOND, pods.fill(60))
 
@@ -255,11 +253,11 @@ def test_standby_stops_reading_from_its_source_while_a_member_forks(version: str
         new_instance(version, 1, lease=True, **{"repl-timeout": "60"}) as pods,
         source.client() as client,
     ):
-        client.mset({f"key{number}": "value" for number in range(100)})
+        client.mset({f"key{number}": "value" for number in range(8000)})
         pods.pulumi_up(source_input(source))
         assert info(pods)["master_host"] == "127.0.0.1"
         for member in (FIRST, SECOND):
-            fork(pods, "BGREWRITEAOF", member=member).close()
+            fork(pods, "BGREWRITEAOF", member=member, key_delay_us=900).close()
             eventually(lambda member=member: "delaying writes" in pods.pods[member].log(), pods)
             client.set("first", "value")
             time.sleep(2)  # A real cgroup would show the growth of a buffer sooner.

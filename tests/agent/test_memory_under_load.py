@@ -22,6 +22,7 @@ from tests.agent.topologies import MANUAL, formed_group
 from tests.dataplane.cluster_helpers import spec_of
 from tests.integration.backup.instances import loaded
 from tests.passwords import SYSTEM_PASSWORDS
+from valkeyctl.agent.memory.state import MAX_WAIT_S
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import Reporter
@@ -46,7 +47,7 @@ def shard(version: str, replicas: int, **config: str) -> Generator[Pods]:
         assert run_ids == {member: cluster.run_id(pods, member) for member in pods.pods}
 
 
-def assert_only_brief_pauses(waits: Waits) -> None:
+def assert_no_stall(waits: Waits) -> None:
     assert max(waits.seconds) < 2
     assert waits.worst_minute_s < 6
 
@@ -70,7 +71,7 @@ def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: s
             eventually(lambda: "state=wait_bgsave" in str(pods.execute(FIRST, "INFO", "replication")), pods)
             time.sleep(1)
             assert not stats(pods)["rdb_bgsave_in_progress"], "the third sync is delayed"
-        assert_only_brief_pauses(waits)
+        assert_no_stall(waits)
         assert "reverted a manual change" not in primary.log()
         assert stats(pods, SECOND)["master_link_status"] == "up"
         link.bytes_per_s = 0
@@ -85,24 +86,30 @@ def test_slow_aof_rewrite_of_a_replica_backs_off_while_writes_continue(version: 
         server_log = pods.pods[SECOND].folder / "server.log"
         with writing(pods, 6000, keys=FULL) as waits:
             eventually(lambda: "will retry in 1 minutes" in server_log.read_text(), pods, TIMEOUT_S)
-        assert_only_brief_pauses(waits)
+        assert_no_stall(waits)
         assert "ended a fork" in pods.pods[SECOND].log()
         assert list(pods.pods[SECOND].folder.glob("data/temp-rewriteaof-*")) == []
 
 
 class SlowStorage(DirectoryStorage):
-    """A directory that accepts 15 MB a second, as a distant bucket might."""
+    """A directory that accepts data as slowly as a distant bucket might."""
+
+    bytes_per_s = 15e6
 
     def write(self, path: str, chunks: Iterable[bytes]) -> None:
         def paced() -> Iterator[bytes]:
             for chunk in chunks:
-                time.sleep(len(chunk) / 15e6)
+                time.sleep(len(chunk) / self.bytes_per_s)
                 yield chunk
 
         super().write(path, paced())
 
 
-def test_backup_of_a_full_and_busy_cache_finishes(version: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("bytes_per_s", "key_by_key"), [(15e6, False), (3e6, True)])
+def test_backup_of_a_full_and_busy_cache_finishes(
+    version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bytes_per_s: float, *, key_by_key: bool
+) -> None:
+    monkeypatch.setattr(SlowStorage, "bytes_per_s", bytes_per_s)
     storage = SlowStorage(tmp_path)
     with shard(version, replicas=1) as pods:
         fill(pods, FULL)
@@ -110,13 +117,13 @@ def test_backup_of_a_full_and_busy_cache_finishes(version: str, tmp_path: Path) 
         backup = BackupRun(servers, storage, Reporter(io.StringIO()), Creator("test", "t"), "cluster", wait_s=60)
         with writing(pods, 3500, keys=10 * FULL) as waits:
             manifest = backup.run()
-        assert_only_brief_pauses(waits)
-    assert manifest.shards[0].key_by_key
+        assert max(waits.seconds) < (2 if key_by_key else MAX_WAIT_S)
+    assert manifest.shards[0].key_by_key == key_by_key
     with loaded(version, storage, manifest, manifest.shards[0]) as client:
         assert client.dbsize() == pytest.approx(manifest.keys, rel=0.1)
 
 
-@pytest.mark.parametrize("maxmemory", ["179mb", "217mb"])
+@pytest.mark.parametrize("maxmemory", ["128mb", "179mb", "217mb"])
 def test_only_replica_of_a_full_and_busy_cache_is_replaced_in_a_few_attempts(version: str, maxmemory: str) -> None:
     with limited_memory(maxmemory=maxmemory), formed_group(version, MANUAL, replicas=1) as (pods, _):
         pods.kill_pod(SECOND)
@@ -135,7 +142,7 @@ def test_only_replica_of_a_full_and_busy_cache_is_replaced_in_a_few_attempts(ver
         after = stats(pods)
         assert after["run_id"] == before["run_id"]
         assert after["sync_full"] - before["sync_full"] <= 6
-        assert max(waits.seconds) < 20
+        assert max(waits.seconds) < MAX_WAIT_S + 2
 
 
 def test_both_replicas_of_a_full_and_busy_cache_are_replaced_in_turn(version: str) -> None:
@@ -149,15 +156,15 @@ def test_both_replicas_of_a_full_and_busy_cache_are_replaced_in_turn(version: st
             replica = stats(pods, member)
             return replica.get("master_link_status") == "up" and replica["master_repl_offset"] >= offset
 
-        with writing(pods, 5000, keys=10 * FULL) as waits:
+        with writing(pods, 3000, keys=10 * FULL) as waits:
             for member in (SECOND, Member(0, 2)):
                 pods.kill_pod(member)
                 pods.start_pod(member, empty=True)
                 eventually(partial(has_caught_up, member), pods, TIMEOUT_S)
-        assert_only_brief_pauses(waits)
+        assert_no_stall(waits)
         assert stats(pods)["run_id"] == before["run_id"]
-        assert stats(pods)["sync_full"] - before["sync_full"] <= 5
-        eventually(lambda: pods.execute(FIRST, "CONFIG", "GET", "rdbcompression") == ["rdbcompression", "yes"], pods)
+        assert stats(pods)["sync_full"] - before["sync_full"] == 2
+        assert "memory:" not in pods.logs()
 
 
 def test_burst_of_messages_for_a_slow_node_evicts_no_key(version: str) -> None:

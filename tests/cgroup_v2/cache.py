@@ -1,4 +1,4 @@
-"""A cache of the `replica` topology with the default settings, whose agents and servers run in real containers.
+"""A cache of the `replica` topology with little headroom, whose agents and servers run in real containers.
 
 This extends `tests.agent.group_pods`. Only the API server is simulated.
 """
@@ -28,7 +28,7 @@ from valkey_components import ReplicaArgs
 from valkey_components.config.render import config_data
 from valkey_components.manifests.pod.code import SCRIPT_DIR
 from valkeyctl.agent.env import METRICS_PORT
-from valkeyctl.dataplane.memory_budget import MIB
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import MEMORY_LIMIT_VARIABLE
@@ -48,7 +48,8 @@ class ContainerPod(GroupPod):
     def configure(self, settings: Mapping[str, str]) -> None:
         """Write the ConfigMap that the component renders for `settings`, with this Pod's address and directory."""
         assert self.group is not None
-        spec = {"replicas": self.group.desired.replicas, "config": {"maxmemory-policy": "allkeys-lru", **settings}}
+        config = {"maxmemory-policy": "allkeys-lru", "maxmemory": MemoryBudget.crowded(LIMIT).maxmemory, **settings}
+        spec = {"replicas": self.group.desired.replicas, "config": config}
         files = config_data(ReplicaArgs.model_validate(spec))
         files["valkey.conf"] += f"port {PORT}\nbind {self.address}\ndir {self.folder / 'data'}\n"
         for name, text in files.items():

@@ -18,7 +18,6 @@ from tests.agent.pods import PASSWORD
 from tests.cgroup_v2.cache import LIMIT, VALUE_BYTES, Cache, running_cache
 from tests.cgroup_v2.containers import read_counters
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.server.datadir import TEMPORARY_AOF
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 
 KILLED = 128 + signal.SIGKILL
@@ -59,7 +58,7 @@ def test_usage_is_what_the_kernel_cannot_reclaim() -> None:
 
         # An in-place resize.
         (server.cgroup / "memory.max").write_text(str(192 * MIB))
-        cache.wait_for(lambda: cache.stats()["maxmemory"] == MemoryBudget(192 * MIB).maxmemory)
+        cache.wait_for(lambda: cache.stats()["maxmemory"] == MemoryBudget.crowded(192 * MIB).maxmemory)
         assert pod.metric("memory_limit_bytes") == 192 * MIB
         assert pod.metric("write_throttle_seconds_total") == pod.memory_events()["oom_kill"] == 0
 
@@ -75,9 +74,7 @@ def test_full_cache_survives_a_full_sync_and_a_rewrite_under_writes() -> None:
             # On one CPU, the writer outruns the replica, whose further full syncs would keep the rewrite waiting.
             cache.kill_pod(SECOND)
 
-            # A rewrite also fills the page cache. The guard may end an attempt, but lets a first AOF finish.
-            primary.server.execute(f'cd "$VALKEY_DATA"; mkdir -p appendonlydir; touch appendonlydir/{TEMPORARY_AOF}')
-
+            # A rewrite also fills the page cache. The guard may end an attempt.
             def has_saved() -> bool:
                 if not (saved := any(primary.folder.glob("data/appendonlydir/*.base.rdb"))):
                     cache.execute(FIRST, "BGREWRITEAOF")

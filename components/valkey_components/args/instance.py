@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 import pulumi
 from pydantic import AfterValidator, Field, PlainValidator
 
-from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.kube import labels
 from valkeyctl.providers import Connection
@@ -573,5 +573,5 @@ def _maxmemory_problem(args: InstanceSettings, value: int) -> str:
     limit = args.resources.limits.memory
     if limit is None or value < size_bytes(limit):
         return ""
-    default = f"omit maxmemory to use the default, {MAXMEMORY_PERCENT}% of the limit"
+    default = f"omit maxmemory to use the default, {MemoryBudget(size_bytes(limit)).maxmemory // MIB}mb"
     return f"must be below the memory limit; the limit is {limit}; {default}"

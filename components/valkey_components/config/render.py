@@ -13,7 +13,6 @@ from typing import Any
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, VOLUME
 from valkeyctl.dataplane.memory_budget import (
-    MAX_SAFE_PERCENT,
     MAXMEMORY,
     MIB,
     OUTPUT_BUFFER_LIMIT,
@@ -239,14 +238,15 @@ def configuration_warnings(args: Settings) -> dict[str, str]:
 
 
 def headroom_warning(args: Settings) -> str:
-    """Return a warning if `config.maxmemory` leaves a full server too little of its limit for a fork, or ""."""
+    """Return a warning if `config.maxmemory` leaves a full server less memory for a fork than the default, or ""."""
     limit = memory_limit(args)
     maxmemory = memory_bytes(_effective_settings(args).get(MAXMEMORY, "0"))
-    if not limit or not maxmemory or maxmemory * 100 <= limit * MAX_SAFE_PERCENT:
+    if not limit or not maxmemory or maxmemory <= MemoryBudget(limit).maxmemory:
         return ""
     return (
-        f"config.maxmemory is {maxmemory / limit:.0%} of the memory limit, so a full, busy server may never "
-        "finish a full sync or an AOF rewrite. Set resources.limits.memory to at least "
+        f"config.maxmemory is {maxmemory / limit:.0%} of the memory limit, which suits a server that mostly reads. "
+        "On a full server with many writes, a full sync or an AOF rewrite can pause them, or never finish. "
+        "To avoid that, set resources.limits.memory to at least "
         f"{_rounded_up(limit_for(maxmemory))}, or omit config.maxmemory"
     )
 
@@ -254,7 +254,7 @@ def headroom_warning(args: Settings) -> str:
 def volume_warning(args: Settings) -> str:
     """Return a warning if a volume cannot hold the files of a full server while it rewrites them, or "".
 
-    Each copy counts as `maxmemory`, because compression depends on the data. The policy `volume-size` has the same sum.
+    Each copy counts as `maxmemory`, because the files are not compressed. The policy `volume-size` has the same sum.
     """
     if args.persistence is None or not persists_data(args):
         return ""
@@ -315,6 +315,8 @@ def _defaults(args: Settings) -> dict[str, str]:
         "maxmemory-eviction-tenacity": "25",
         # In a full sync, a background thread can free the old data more slowly than the new data is loaded.
         "replica-lazy-flush": "no",
+        # Compression takes two thirds of a child's CPU time, and copy-on-write grows for as long as the child runs.
+        "rdbcompression": "no",
     }
     if args.cluster_mode:
         defaults.update(CLUSTER_DEFAULTS)

@@ -46,11 +46,6 @@ class WritePause:
         self._connected_at = float("-inf")
         self._sentinels_reset_at = float("-inf")
 
-    @property
-    def link(self) -> ServerConnection | None:
-        """Return the connection that `connect` has opened, if there is one."""
-        return self._connection.link
-
     def _open(self) -> ServerConnection:
         if self._primary and self._upstream is not None:
             return self._upstream.connect_to_upstream()

@@ -1,14 +1,15 @@
 """The division of a server container's memory limit, and the directives that enforce it (ADR 0030). Pure.
 
-    limit = data and client buffers (70%) + replication buffers (15%) + copy-on-write and overhead (15%)
+    limit = data and client buffers (50% to 60%) + replication buffers, copy-on-write and overhead
 
 Valkey counts client buffers and the replication backlog toward `maxmemory`, but not the rest. No directive bounds
-copy-on-write, so the agent's memory guard delays writes when the container approaches its limit.
+copy-on-write, so the default leaves room for an ordinary fork. The agent's memory guard is the last resort.
 """
 
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -37,10 +38,12 @@ SYNC_DELAY = "repl-diskless-sync-delay"
 SYNC_BACKOFF_S = (1, 3, 7, 15, 31, 63)
 """The values of `SYNC_DELAY` with which the memory guard spaces out failing full syncs. They are not drift."""
 
-MAXMEMORY_PERCENT = 70
-"""The default `maxmemory`, as a percentage of the limit, apart from the growth of the backlog."""
-MAX_SAFE_PERCENT = 80
-"""The `maxmemory`, as a percentage of the limit, above which a full server has almost no memory for a fork."""
+SMALL_PERCENT = 50
+"""The default `maxmemory`, as a percentage of the first GiB of the limit, apart from the growth of the backlog."""
+LARGE_PERCENT = 60
+"""The same for the rest of the limit."""
+CROWDED_PERCENT = 70
+"""The same for `MemoryBudget.crowded`."""
 LARGEST_VALUE_PERCENT = 5
 """The largest request or reply that the defaults allow on a full server, as a percentage of the limit.
 
@@ -52,6 +55,7 @@ _VALKEY_BULK_LENGTH = 512 * MIB
 _VALKEY_PUBSUB_HARD = 32 * MIB
 _VALKEY_PUBSUB_SOFT = 8 * MIB
 _VALKEY_PUBSUB_SOFT_S = 60
+_SMALL_LIMIT = 1024 * MIB
 _MIN_BACKLOG = 10 * MIB
 _MAX_RESERVE = 512 * MIB
 _LIMIT_STEP = 64 * MIB
@@ -71,6 +75,11 @@ class MemoryBudget:
     limit: int
     configured_maxmemory: int | None = None
 
+    @classmethod
+    def crowded(cls, limit: int) -> MemoryBudget:
+        """Return the budget with the most data that a limit holds safely. It was the default up to release 0.4."""
+        return cls(limit, limit * CROWDED_PERCENT // 100 + _extra_backlog(limit))
+
     @property
     def maxmemory(self) -> int:
         """Return the memory for data, client buffers and the replication backlog. 0 means no limit."""
@@ -78,21 +87,18 @@ class MemoryBudget:
 
     @property
     def _default_maxmemory(self) -> int:
-        return self.limit * MAXMEMORY_PERCENT // 100 + self._extra_backlog
-
-    @property
-    def _extra_backlog(self) -> int:
-        return max(0, self.limit // 64 - _MIN_BACKLOG)
+        small = min(self.limit, _SMALL_LIMIT)
+        return (small * SMALL_PERCENT + (self.limit - small) * LARGE_PERCENT) // 100 + _extra_backlog(self.limit)
 
     @property
     def backlog(self) -> int:
         """Return the size of the replication backlog: a 64th of the limit, and at least Valkey's default.
 
-        It counts toward `maxmemory`, whose default grows by the same amount. Within any other `maxmemory`, a larger
-        backlog would evict keys, so it stays at Valkey's default.
+        It counts toward `maxmemory`, whose default and `crowded` value grow by the same amount. Within any other
+        `maxmemory`, a larger backlog would evict keys, so it stays at Valkey's default.
         """
-        if self.maxmemory in (0, self._default_maxmemory):
-            return _MIN_BACKLOG + self._extra_backlog
+        if self.maxmemory in (0, self._default_maxmemory, self.crowded(self.limit).maxmemory):
+            return _MIN_BACKLOG + _extra_backlog(self.limit)
         return _MIN_BACKLOG
 
     @property
@@ -133,11 +139,6 @@ class MemoryBudget:
         """Return the container's usage at which `memory.sh` ends the server's child process."""
         return self.limit - self.reserve // 2
 
-    @property
-    def essential_pauses_s(self) -> float:
-        """Return the total seconds of the pauses for a fork that the data depends on: 100 s for each GiB."""
-        return max(40.0, 100 * self.limit / (1024 * MIB))
-
     def stream_credit(self, used: int) -> int:
         """Return what a standby may read from its source between two checks. It can hold each byte four times."""
         return max((self.throttle_at - used) // 4, MIB // 8)
@@ -158,9 +159,14 @@ class MemoryBudget:
         }
 
 
+def _extra_backlog(limit: int) -> int:
+    return max(0, limit // 64 - _MIN_BACKLOG)
+
+
 def limit_for(maxmemory: int) -> int:
     """Return a limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this."""
-    return max(1, math.ceil(maxmemory * 100 / MAXMEMORY_PERCENT / _LIMIT_STEP)) * _LIMIT_STEP
+    limits = range(_LIMIT_STEP, maxmemory * 100 // SMALL_PERCENT + 2 * _LIMIT_STEP, _LIMIT_STEP)
+    return limits[bisect_left(limits, maxmemory, key=lambda limit: MemoryBudget(limit).maxmemory)]
 
 
 def limit_for_fork(resident: int, maxmemory: int, *, copied: float, buffered: float) -> int:
@@ -220,7 +226,8 @@ def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_
     """Return `settings` for a container whose memory limit may be lower than the one in its Pod template.
 
     A LimitRange, an admission webhook or an in-place resize can cause that. Each of `DIRECTIVES` is then at most its
-    default for `actual_limit`. A higher limit changes nothing, because the other members may not have it.
+    value in the `crowded` budget of `actual_limit`, which evicts the fewest keys, because nothing previews the change.
+    A higher limit changes nothing, because the other members may not have it.
 
     Args:
         settings: Directives in the form that `CONFIG GET` returns.
@@ -230,7 +237,7 @@ def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_
     # Whole MiB only: a cgroup rounds its limit down to pages, and `pulumi up` must get the same result from the Pod.
     if actual_limit is None or (spec_limit is not None and actual_limit // MIB >= spec_limit // MIB):
         return dict(settings)
-    fitted = MemoryBudget(actual_limit // MIB * MIB).directives()
+    fitted = MemoryBudget.crowded(actual_limit // MIB * MIB).directives()
     for name in fitted.keys() & settings.keys():
         lower = _lower_buffer_limits if name == OUTPUT_BUFFER_LIMIT else _lower
         fitted[name] = lower(settings[name], fitted[name])

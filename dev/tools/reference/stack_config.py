@@ -33,7 +33,7 @@ from valkey_components.config.reserved import RESERVED, RESERVED_FOR_REPLICATION
 from valkey_components.config.validate import LEGACY_NAMES
 from valkey_components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of
 from valkey_components.settings import Kubernetes
-from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
+from valkeyctl.dataplane.memory_budget import LARGE_PERCENT, SMALL_PERCENT
 
 from .schema import models_in
 
@@ -175,13 +175,18 @@ def defaults() -> Iterator[str]:
             ),
             (
                 "`maxmemory`",
-                f"{MAXMEMORY_PERCENT}% of the memory limit, plus the backlog above 10 MiB",
+                f"{SMALL_PERCENT}% of the limit's first GiB, {LARGE_PERCENT}% of the rest and the backlog above 10 MiB",
                 "The remainder is for buffers, and for copy-on-write pages during a fork.",
             ),
             (
                 "`maxmemory-eviction-tenacity`",
                 "25",
                 "With Valkey's 10, evicting small keys cannot keep up with writes of large ones.",
+            ),
+            (
+                "`rdbcompression`",
+                "no",
+                "A fork ends sooner, and so copies fewer pages. Backups and full syncs can be larger.",
             ),
             (
                 "`replica-lazy-flush`",

@@ -16,9 +16,9 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 
 CLUSTER = "cluster"
 #: More values of 1 kB than fit into the default limit of 256Mi, and a number that remains after eviction.
-VALUES, MIN_KEYS = 220_000, 100_000
+VALUES, MIN_KEYS = 160_000, 80_000
 WRITES_PER_S = 5000
-#: The memory guard's bound of 2 s, and the time that the client needs on a busy machine.
+#: The longest write gap if the memory guard does not wait for a fork, on a busy machine.
 MAX_GAP_S = 2.5
 MAXMEMORY = MemoryBudget(256 * MIB).maxmemory
 #: The same `maxmemory` with Valkey's own buffer limits, and a limit at which the memory guard never acts.
@@ -108,15 +108,20 @@ class FullCache:
 
 
 def deploy_full_cache(sandbox: Sandbox, architecture: str, **changes: Any) -> FullCache:
-    """Deploy an instance in a stack of its own, and fill it. `changes` override top-level keys."""
+    """Deploy an instance as `deploy_cache` does, and fill it."""
+    cache = deploy_cache(sandbox, architecture, **changes)
+    cache.fill()
+    return cache
+
+
+def deploy_cache(sandbox: Sandbox, architecture: str, **changes: Any) -> FullCache:
+    """Deploy an empty instance in a stack of its own. `changes` override top-level keys."""
     spec = tiny() if architecture == CLUSTER else replication.small(architecture, replicas=1)
     del spec["resources"]
     stack = sandbox.stack(config={**spec, "config": {"maxmemory-policy": "allkeys-lru"}, **changes})
     stack.up()
-    cache = FullCache(
+    return FullCache(
         Cluster(sandbox.kube, stack, sandbox.client(stack))
         if architecture == CLUSTER
         else replication.wrap_deployed(sandbox, stack, architecture, replicas=changes.get("replicas", 1))
     )
-    cache.fill()
-    return cache

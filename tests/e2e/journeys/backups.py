@@ -16,11 +16,11 @@ CLAIM = "backups"
 SPEC = {"destination": {"pvc": {"claimName": CLAIM}}}
 
 
-def create_volume(kube: Kube, namespace: str) -> None:
+def create_volume(kube: Kube, namespace: str, size: str = "64Mi") -> None:
     """Create the PVC of `SPEC`, and its namespace if that is missing."""
     if kube.namespace(namespace) is None:
         kube.create_namespace(namespace, **RESTRICTED)
-    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
     kube.create("persistentvolumeclaims", namespace, {"metadata": {"name": CLAIM}, "spec": spec})
 
 

@@ -14,7 +14,7 @@ from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.slow_link import limit_ingress
 from tests.e2e.journeys.commands import status
-from valkeyctl.agent.memory.state import WINDOW_S
+from valkeyctl.agent.memory.state import MAX_WAIT_S
 from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
 
 TIMEOUT_S = 120
@@ -43,7 +43,6 @@ def test_full_sync_and_rolling_update_under_load(sandbox: Sandbox) -> None:
 
 
 def test_two_replicas_roll_out_under_load_and_a_slow_one_holds_up_no_write(sandbox: Sandbox) -> None:
-    """With the default of two replicas, another good copy always exists, so every sync gets only brief pauses."""
     cache = deploy_full_cache(sandbox, "replica", replicas=2)
     stack, name = cache.instance.stack, cache.instance.name
     before = {pod["metadata"]["uid"] for pod in cache.instance.pods().values()}
@@ -69,7 +68,6 @@ def test_two_replicas_roll_out_under_load_and_a_slow_one_holds_up_no_write(sandb
 
 
 def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
-    """Sentinel considers a server down after 2 s here, which is less than several pauses in a row."""
     cache = deploy_full_cache(sandbox, "failover", persistence=VOLUMES)
     cache.resync_under_load()
     primary, replica = cache.roles()
@@ -86,8 +84,7 @@ def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
             rewrite(pod)
         return base(pod) != old_base
 
-    # The full sync may already have delayed writes and ended a child.
-    throttled_s = cache.metric(primary, "write_throttle_seconds_total")
+    # The full sync may already have ended a child.
     ended = cache.metric(primary, "children_ended_total")
     with cache.under_load() as flood:
         cache.command(primary, "CONFIG SET rdb-key-save-delay 1000000")
@@ -100,20 +97,19 @@ def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
         )
         cache.command(primary, "CONFIG SET rdb-key-save-delay 0")
         for pod in (primary, replica):
-            time.sleep(WINDOW_S)  # The previous fork has used the shard's allowance for pauses.
             eventually(f"{pod} has rewritten its AOF", partial(rewritten, pod, base(pod)), timeout_s=TIMEOUT_S)
     assert (cache.roles()[0], flood.errors) == (primary, {})
-    assert replica in cache.events("WritesThrottled")
-    assert primary in cache.events("WritesThrottled")
-    assert cache.metric(primary, "write_throttle_seconds_total") > throttled_s
+    assert flood.gap_s < MAX_WAIT_S + MAX_GAP_S
     assert primary in cache.events("ChildProcessEnded")
-    assert 0.7 * 256 * MIB < cache.metric(primary, "memory_usage_bytes") < 256 * MIB
+    assert 0.5 * 256 * MIB < cache.metric(primary, "memory_usage_bytes") < 256 * MIB
     assert cache.metric(primary, "memory_limit_bytes") == 256 * MIB
     assert "username\n_" not in cache.command(primary, "ACL LOG")
 
 
 def test_greedy_clients_and_fragmentation(sandbox: Sandbox) -> None:
-    cache = deploy_full_cache(sandbox, "replica")
+    """With the default `maxmemory`, this fragmentation would fit into the limit."""
+    cache = deploy_full_cache(sandbox, "replica", config={"maxmemory-policy": "allkeys-lru", "maxmemory": "179mb"})
+    cache.fill()
     primary, replica = cache.roles()
     stack = cache.instance.stack
 
@@ -182,9 +178,10 @@ def test_greedy_clients_and_fragmentation(sandbox: Sandbox) -> None:
 
 
 def test_status_and_preview_warn_of_a_long_stall(sandbox: Sandbox) -> None:
-    cache = deploy_full_cache(sandbox, "replica", resources={"limits": {"memory": "1Gi"}})
+    config = {"maxmemory-policy": "allkeys-lru", "maxmemory": "722mb"}
+    cache = deploy_full_cache(sandbox, "replica", resources={"limits": {"memory": "1Gi"}}, config=config)
     stack, name, (primary, _) = cache.instance.stack, cache.instance.name, cache.roles()
-    for first in range(0, 4000, 100):
+    for first in range(0, 4600, 100):
         script = f"for n = {first}, {first + 99} do server.call('set', n, string.rep('x', 1e5)) end"
         cache.command(primary, f'EVAL "{script}" 0')
     stack.merge(name, restart="again")

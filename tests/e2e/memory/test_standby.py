@@ -79,7 +79,6 @@ def test_standby_survives_a_slow_aof_rewrite_under_load(instances: Instances, me
     wait_until_current(standby, source)
     pods = sorted(standby.instance.pods(), key=lambda pod: standby.info(pod)["master_host"] != "127.0.0.1")
     pod = pods[0] if member == "linked" else pods[1]
-    stalled_s = standby.metric(pod, "write_throttle_seconds_total")
     standby.command(pod, "CONFIG SET rdb-key-save-delay 100")
     with source.under_load(7000) as flood:
         with suppress(direct.CommandRejectedError):  # A rewrite may be running already.
@@ -88,7 +87,7 @@ def test_standby_survives_a_slow_aof_rewrite_under_load(instances: Instances, me
     standby.command(pod, "CONFIG SET rdb-key-save-delay 0")
     assert (standby.restarts(), flood.errors) == (0, {})
     assert flood.gap_s < MAX_GAP_S
-    assert standby.metric(pod, "write_throttle_seconds_total") > stalled_s
+    assert pod in standby.events("WritesThrottled") | standby.events("ChildProcessEnded")
     wait_until_current(standby, source)
     assert standby.restarts() == 0
     assert min(int(standby.command(pod, "DBSIZE")) for pod in pods) > MIN_KEYS
@@ -99,7 +98,7 @@ def test_slow_standby_stalls_its_source_only_briefly(instances: Instances) -> No
     primary, attempts = source.roles()[0], 0
     stalled_s = source.metric(primary, "write_throttle_seconds_total")
     with source.under_load(3000) as flood:
-        deadline = time.monotonic() + 70
+        deadline = time.monotonic() + 90
         while time.monotonic() < deadline:
             attempts += 1
             with direct.connect(source.instance.pods()[primary]) as standby, suppress(ConnectionResetError):
@@ -111,6 +110,6 @@ def test_slow_standby_stalls_its_source_only_briefly(instances: Instances) -> No
     print(attempts, flood, stalled_s, conditions)  # noqa: T201 - `-rP` shows it
     assert (attempts > 2, flood.errors) == (True, {})
     assert flood.gap_s < MAX_GAP_S
-    assert stalled_s < 12, "10% of each of two minutes"
+    assert stalled_s == 0, "the sync was too slow for writes to wait"
     assert "FullSyncDelayed" in conditions
     assert re.search(r"needs a memory limit of about \d+Mi", conditions)

@@ -57,7 +57,8 @@ class Clients:
         time.sleep(2)  # The agent updates its loan once a second.
 
     def collect(self, count: int) -> None:
-        self.one.execute("EVAL_RO", f"local t = {{}} for n = 1, {count} do t[n] = server.call('get', n) end", "0")
+        script = f"local t = {{}} for n = 1, {count} do t[n] = server.call('get', n % {self.keys}) end"
+        self.one.execute("EVAL_RO", script, "0")
 
     def pipeline(self, count: int) -> None:
         self.one.send(*(f"GET {number % self.keys}" for number in range(count)))
@@ -190,8 +191,8 @@ def test_guard_leaves_ordinary_work_alone(guarded: FullCache, ample: FullCache, 
 def test_buffers_use_the_free_memory_and_a_disconnection_is_reported(guarded: FullCache) -> None:
     stack = guarded.instance.stack
     with observed(guarded, keys=20_000) as (clients, outcome):
-        clients.pipeline(60_000)
-        clients.read_at_once(15_000_000)
+        clients.pipeline(45_000)
+        clients.read_at_once(11_000_000)
         clients.one.execute("SET", "large", "x" * 40_000_000)
         assert stack.up("--expect-no-changes").changes() == {}, "the loan is no drift"
     assert (outcome.errors, outcome.evicted, outcome.full_syncs) == (0, 0, 0)
@@ -200,7 +201,7 @@ def test_buffers_use_the_free_memory_and_a_disconnection_is_reported(guarded: Fu
         clients.one.send(*["GET 1"] * 300_000)
     assert outcome.errors == 1
     with observed(guarded, keys=0) as (clients, outcome):  # Two replies that fit only one at a time.
-        clients.for_keys(0, 33_000, "for _ = 1, 100 do server.call('rpush', 'list', string.rep('x', 20)) end")
+        clients.for_keys(0, 22_000, "for _ = 1, 100 do server.call('rpush', 'list', string.rep('x', 20)) end")
         time.sleep(2)
         for session in clients.sessions[1:3]:
             session.send("LRANGE list 0 -1")
@@ -218,8 +219,8 @@ def test_buffers_use_the_free_memory_and_a_disconnection_is_reported(guarded: Fu
 def test_garbage_of_a_script_costs_no_key_and_no_write(guarded: FullCache, policy: str) -> None:
     guarded.instance.stack.merge(guarded.instance.name, config={"maxmemory-policy": policy})
     guarded.instance.stack.up()
-    with observed(guarded, keys=140_000) as (clients, outcome):
-        clients.collect(78_000)
+    with observed(guarded, keys=100_000) as (clients, outcome):
+        clients.collect(118_000)
         time.sleep(3)
         assert int(clients.info()["used_memory_vm_eval"]) < MIB
     assert (outcome.evicted, outcome.errors, outcome.lowered) == (0, 0, 0)

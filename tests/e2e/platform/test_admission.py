@@ -152,7 +152,7 @@ def test_maxmemory_follows_the_admitted_limit(stack: Stack, kube: Kube) -> None:
     assert len(pods) == 6
     for pod in pods:
         memory = probe.command(kube, stack.namespace, pod["metadata"]["name"], "INFO memory")
-        assert f"maxmemory:{MemoryBudget(64 * MIB).maxmemory}" in memory.split()
+        assert f"maxmemory:{MemoryBudget.crowded(64 * MIB).maxmemory}" in memory.split()
 
 
 def test_real_drift_is_reverted_and_replaces_no_pod(stack: Stack, kube: Kube) -> None:
@@ -170,7 +170,7 @@ def test_changed_resources_reach_the_pods_as_admitted(stack: Stack, kube: Kube) 
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     for pod in ("cache-s0-0", "cache-s0-1"):
         memory = probe.command(kube, stack.namespace, pod, "INFO memory")
-        assert f"maxmemory:{MemoryBudget(96 * MIB).maxmemory}" in memory.split()
+        assert f"maxmemory:{MemoryBudget(128 * MIB).maxmemory}" in memory.split()
     stack.run("preview", "--expect-no-changes")
 
 

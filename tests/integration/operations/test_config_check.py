@@ -114,7 +114,7 @@ def test_verification_waits_for_agent_to_apply_config(env: UpdateEnv, monkeypatc
 
 def test_pod_with_less_memory_than_the_spec_needs_the_directives_for_its_own_limit(env: UpdateEnv) -> None:
     with_memory_limit(env.fake.objects[f"{PODS}/sessions-{SECOND}"], spec=None, actual="128Mi")
-    directives = MemoryBudget(128 * MIB).directives()
+    directives = MemoryBudget.crowded(128 * MIB).directives()
     with pytest.raises(ConfigMismatchError, match="maxmemory on s0-1 is '0'"):
         env.check()
     env.config_set(SECOND, **directives)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,7 @@ from tests.unit.operations.changes import change
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.preflight.memory import check_lower_memory
 
@@ -65,7 +67,7 @@ def test_new_pods_load_no_more_than_their_limit(env: RolloutEnv, monkeypatch: py
 def test_data_that_cannot_shrink_is_refused_and_keeps_its_pods(env: RolloutEnv) -> None:
     olds = env.inputs()
     templates = json.dumps([("sessions-s0", "", with_memory_limit({}, spec=LIMIT, actual="32Mi"))])
-    with pytest.raises(ChangeRefusedError, match=r"shard 0 would need about 4\d MB \(`maxmemory` is about 23 MB\)"):
+    with pytest.raises(ChangeRefusedError, match=r"shard 0 would need about 4\d MB \(`maxmemory` is about 17 MB\)"):
         check_lower_memory(change(olds, {**olds, "pod_templates": templates, "settings": {"maxmemory": MAXMEMORY}}))
     # The data may also grow between the check and the rollout.
     with pytest.raises(UpdateFailedError, match="`volatile-lru` has no key to evict"):
@@ -74,11 +76,33 @@ def test_data_that_cannot_shrink_is_refused_and_keeps_its_pods(env: RolloutEnv) 
     assert env.fleet.execute(Member(0, 0), "DBSIZE") == 3000
 
 
+def test_only_the_upgrade_may_not_evict_keys(env: RolloutEnv) -> None:
+    templates = json.dumps([("sessions-s0", "", with_memory_limit({}, spec=64 * MIB, actual="64Mi"))])
+    former, default = MemoryBudget.crowded(64 * MIB).maxmemory, MemoryBudget(64 * MIB).maxmemory
+
+    def inputs(maxmemory: int) -> dict[str, Any]:
+        settings = {"maxmemory": str(maxmemory), "maxmemory-policy": "allkeys-lru"}
+        return {**env.inputs(), "pod_templates": templates, "settings": settings}
+
+    def preview(release: str, maxmemory: int) -> str:
+        update = change(inputs(former), inputs(maxmemory), engine := Mock())
+        state = DesiredState(instance="sessions", owner=update.new.owner, replicas=1, release=release)
+        write_desired_state(update.new.api, update.new.namespace, state)
+        check_lower_memory(update)
+        return str(engine.log_planned.call_args or "")
+
+    with pytest.raises(ChangeRefusedError, match=f"`maxmemory: {former}`"):
+        preview("0.4.0", default)
+    assert preview("0.4.0", former) == ""
+    assert "will evict" in preview("0.4.0", default - MIB)
+    assert "will evict" in preview("0.5.0", default)
+
+
 def test_limit_that_admission_lowered_in_the_template_is_prepared_only_once(env: RolloutEnv, fake: FakeApi) -> None:
     assert env.update(**(inputs := apply_live(env, "allkeys-lru")))["phase"] == "Ready"
     for member in env.fleet.spec.members:
         with_memory_limit(fake.objects[f"{PODS}/sessions-{member}"], spec=256 * MIB, actual="32Mi")
-        for name, value in MemoryBudget(LIMIT).directives().items():
+        for name, value in (MemoryBudget.crowded(LIMIT).directives() | {"maxmemory": MAXMEMORY}).items():
             env.fleet.execute(member, "CONFIG", "SET", name, value)
     assert env.update(**inputs)["phase"] == "Ready"
     for member in env.fleet.spec.members:

@@ -89,5 +89,5 @@ def test_small_headroom_gets_a_suggested_limit() -> None:
         (limit_messages(limits, killed="server"), "OOM-killed"),
     ):
         assert fact in messages["NearLimit"]
-        assert "384Mi" in messages["NearLimit"]
+        assert "512Mi" in messages["NearLimit"]
     assert limit_messages(limits, killed="agent") == {}

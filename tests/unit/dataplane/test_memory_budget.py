@@ -25,11 +25,17 @@ def test_a_lost_replica_does_not_delay_the_writes_of_a_full_server(limit: int) -
 
 
 @given(st.integers(min_value=32 * MIB, max_value=1 << 40))
-def test_backlog_grows_with_the_limit_and_leaves_the_data_what_release_0_3_did(limit: int) -> None:
-    default = MemoryBudget(limit)
-    assert limit // 64 <= default.backlog
-    assert default.maxmemory - default.backlog == limit * 70 // 100 - 10 * MIB
+def test_maxmemory_of_release_0_4_keeps_its_backlog_and_its_room_for_data(limit: int) -> None:
+    kept = MemoryBudget.crowded(limit)
+    assert limit // 64 <= kept.backlog == MemoryBudget(limit).backlog
+    assert kept.maxmemory - kept.backlog == limit * 70 // 100 - 10 * MIB
     assert MemoryBudget(limit, configured_maxmemory=limit // 2).backlog == 10 * MIB
+
+
+@pytest.mark.parametrize(("limit_mib", "maxmemory_mib"), [(256, 128), (1024, 518), (4096, 2409)])
+def test_default_maxmemory(limit_mib: int, maxmemory_mib: int) -> None:
+    assert MemoryBudget(limit_mib * MIB).maxmemory // MIB == maxmemory_mib
+    assert limit_for(maxmemory_mib * MIB) == limit_mib * MIB
 
 
 @given(st.integers(min_value=0, max_value=1 << 40))
@@ -43,9 +49,9 @@ def test_only_a_lower_limit_changes_the_settings(actual: int | None) -> None:
 
 
 @pytest.mark.parametrize(("settings", "spec_limit"), [(SPEC, 256 * MIB), ({}, None), ({"maxmemory": "0"}, None)])
-def test_lower_limit_gets_its_own_defaults(settings: dict[str, str], spec_limit: int | None) -> None:
+def test_lower_limit_keeps_as_much_data_as_it_safely_holds(settings: dict[str, str], spec_limit: int | None) -> None:
     fitted = fit_to_limit({**settings, "hz": "20"}, spec_limit=spec_limit, actual_limit=128 * MIB)
-    assert fitted == {**MemoryBudget(128 * MIB).directives(), "hz": "20"}
+    assert fitted == {**MemoryBudget.crowded(128 * MIB).directives(), "hz": "20"}
 
 
 def test_lower_values_from_the_spec_are_kept() -> None:

@@ -16,11 +16,11 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations.memory.limits import PodLimits, limits_of, settings_by_shard
 from valkeyctl.operations.memory.stall import WriteLoad, describe_stall
-from valkeyctl.operations.preflight.memory import MemorySpec, evaluate
+from valkeyctl.operations.preflight.memory import Measurement, MemorySpec, evaluate, refuse_lower_default
 
 MB, MEMBER = 1_000_000, Member(0, 0)
 #: A server with 140 MB of data, a tenth of it with a TTL, and a limit of 256Mi.
-SERVER = Memory(MemoryBudget(256 * MIB).maxmemory, "noeviction", 140 * MB, 138 * MB, keys=1000, expiring=100)
+SERVER = Memory(MemoryBudget.crowded(256 * MIB).maxmemory, "noeviction", 140 * MB, 138 * MB, keys=1000, expiring=100)
 LOWER = MemorySpec(128 * MIB, MemoryBudget(128 * MIB).maxmemory)
 
 
@@ -31,15 +31,15 @@ def preview(spec: MemorySpec, server: Memory = SERVER, limit: int | None = 256 *
 @pytest.mark.parametrize(
     ("spec", "cause", "remedy"),
     [
-        (LOWER, "140 MB (`maxmemory` is about 94 MB)", "Set `resources.limits.memory` to at least 192Mi, or"),
-        (replace(LOWER, policy="volatile-lru"), "TTL", "192Mi"),
-        (replace(LOWER, policy="allkeys-lru", eviction_blocker="paused"), "paused", "192Mi"),
+        (LOWER, "140 MB (`maxmemory` is about 67 MB)", "Set `resources.limits.memory` to at least 320Mi, or"),
+        (replace(LOWER, policy="volatile-lru"), "TTL", "320Mi"),
+        (replace(LOWER, policy="allkeys-lru", eviction_blocker="paused"), "paused", "320Mi"),
         (
-            MemorySpec(256 * MIB, 100 * MB),
+            MemorySpec(320 * MIB, 100 * MB),
             "140 MB (`maxmemory` is about 100 MB)",
             "Set `config.maxmemory` to at least 134mb, or",
         ),
-        (MemorySpec(128 * MIB, None, "allkeys-lru"), "140 MB, which leaves no room", "192Mi"),
+        (MemorySpec(128 * MIB, None, "allkeys-lru"), "140 MB, which leaves no room", "320Mi"),
         (MemorySpec(128 * MIB, 130 * MB, "allkeys-lru"), "130 MB, which leaves no room", "lower `config.maxmemory`"),
     ],
     ids=["limit", "few keys expire", "pause", "maxmemory", "unlimited maxmemory", "maxmemory near the limit"],
@@ -52,24 +52,46 @@ def test_data_that_cannot_fit_is_refused_with_the_numbers(spec: MemorySpec, caus
 
 
 def test_first_limit_is_checked_too() -> None:
-    with pytest.raises(ChangeRefusedError, match=r"140 MB .* 94 MB"):
+    with pytest.raises(ChangeRefusedError, match=r"140 MB .* 67 MB"):
         preview(LOWER, replace(SERVER, limit=0), None)
 
 
-@pytest.mark.parametrize(("policy", "expiring"), [("allkeys-lru", 0), ("volatile-ttl", 500)])
+@pytest.mark.parametrize(("policy", "expiring"), [("allkeys-lru", 0), ("volatile-ttl", 700)])
 def test_eviction_is_previewed_with_its_size(policy: str, expiring: int) -> None:
     line = preview(replace(LOWER, policy=policy), replace(SERVER, expiring=expiring))
-    assert f"`{policy}` will evict about 46 MB" in line
+    assert f"`{policy}` will evict about 73 MB" in line
 
 
 def test_data_that_fits_needs_no_line() -> None:
-    assert preview(MemorySpec(192 * MIB, MemoryBudget(192 * MIB).maxmemory)) == ""
+    assert preview(MemorySpec(192 * MIB, MemoryBudget.crowded(192 * MIB).maxmemory)) == ""
 
 
 def test_full_server_may_keep_its_maxmemory() -> None:
     full = replace(SERVER, used=SERVER.limit + MB)
     assert preview(MemorySpec(256 * MIB, SERVER.limit), full) == ""
     assert preview(MemorySpec(256 * MIB, SERVER.limit), full, 512 * MIB) == ""
+
+
+FORMER, DEFAULT = MemorySpec(256 * MIB, SERVER.limit), MemorySpec(256 * MIB, 128 * MIB, "allkeys-lru")
+
+
+@pytest.mark.parametrize(
+    ("old", "measured"),
+    [
+        (FORMER, Measurement(1, {MEMBER: SERVER})),
+        (FORMER, Measurement(1, {MEMBER: replace(SERVER, used=125 * MIB)})),
+        (FORMER, Measurement(problem="the instance is paused")),
+        (MemorySpec(None, None), Measurement(1, {MEMBER: SERVER})),
+    ],
+    ids=["too much data", "no room for buffers", "not measured", "adopted"],
+)
+def test_upgrade_that_could_evict_is_refused_with_the_line_to_add(old: MemorySpec, measured: Measurement) -> None:
+    with pytest.raises(ChangeRefusedError, match=r"`maxmemory: 187904819`.* 384Mi"):
+        refuse_lower_default(old, DEFAULT, measured)
+
+
+def test_upgrade_of_an_instance_with_room_takes_the_new_default() -> None:
+    refuse_lower_default(FORMER, DEFAULT, Measurement(1, {MEMBER: replace(SERVER, used=100 * MIB)}))
 
 
 SETTINGS = MemoryBudget(256 * MIB).directives()
@@ -100,7 +122,8 @@ def test_shard_has_the_maxmemory_of_its_smallest_remaining_pod(fake: FakeApi) ->
     discovery = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
     settings = settings_by_shard(discovery, SETTINGS, 4, "r1")
     assert [int(settings[shard]["maxmemory"]) for shard in range(4)] == [
-        MemoryBudget(limit * MIB).maxmemory for limit in (128, 256, 256, 256)
+        MemoryBudget.crowded(128 * MIB).maxmemory,
+        *[128 * MIB] * 3,
     ]
 
 
@@ -108,7 +131,7 @@ GIB, PRIMARY = 1024 * MIB, Member(0, 0)
 
 
 def load(limit: int, data: int, writes_per_s: int, value_bytes: int = 1000) -> WriteLoad:
-    budget = MemoryBudget(limit)
+    budget = MemoryBudget.crowded(limit)
     memory = Memory(budget.maxmemory, "allkeys-lru", data, data, resident=data)
     return WriteLoad(memory, writes_per_s, writes_per_s * value_bytes, budget.replication_buffer)
 
@@ -129,7 +152,7 @@ def test_no_warning_for_a_short_sync_or_without_a_limit() -> None:
 
 @pytest.mark.parametrize(
     ("busy", "stall_s"),
-    [(load(8 * GIB, 5 * GIB, 10_000), 78), (load(8 * GIB, 2 * GIB, 500, 100_000), 31)],
+    [(load(8 * GIB, 5 * GIB, 10_000), 70), (load(8 * GIB, 2 * GIB, 500, 100_000), 31)],
     ids=["copy-on-write", "the replica's buffer"],
 )
 def test_warning_has_a_limit_that_avoids_the_stall(busy: WriteLoad, stall_s: int) -> None:

@@ -65,7 +65,7 @@ def with_limit(mebibytes: int, config: dict[str, str] | None = None) -> dict[str
             with_limit(512, {"proto-max-bulk-len": "9"}),
             [
                 "change the memory limit from 256 MiB to 512 MiB; the limits of client buffers follow it",
-                "apply live, or with the new Pods: maxmemory 179 MiB -> 358 MiB, proto-max-bulk-len '9'",
+                "apply live, or with the new Pods: maxmemory 128 MiB -> 256 MiB, proto-max-bulk-len '9'",
             ],
         ),
         (
@@ -73,7 +73,7 @@ def with_limit(mebibytes: int, config: dict[str, str] | None = None) -> dict[str
             with_settings(workload_revision="256"),
             [
                 "change the memory limit from 256 MiB to unlimited; the limits of client buffers follow it",
-                "apply live: maxmemory 179 MiB -> unlimited",
+                "apply live: maxmemory 128 MiB -> unlimited",
             ],
         ),
         # The value is hidden because it may be a secret seed.

@@ -147,12 +147,12 @@ def test_small_volume_violates_prod_until_it_has_the_size_in_the_warning(
 
     warnings: list[str] = []
     monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
-    ((_, level, message),) = volume_violations("16Gi")
+    ((_, level, message),) = volume_violations("14Gi")
     assert level == "mandatory"
-    assert "17558Mi" in message
-    assert volume_violations("18Gi") == []
+    assert "14793Mi" in message
+    assert volume_violations("15Gi") == []
     (warning,) = warnings
-    assert "at least 18Gi" in warning
+    assert "at least 15Gi" in warning
 
 
 @pytest.mark.slow

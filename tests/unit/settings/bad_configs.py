@@ -363,7 +363,7 @@ BAD: dict[str, Bad] = {
     "maxmemory above the limit": _bad(
         {"resources": {"limits": {"memory": "128Mi"}}, "config": {"maxmemory": "1gb"}},
         '.config.maxmemory = "1gb": must be below the memory limit; the limit is 128Mi; omit maxmemory to use the '
-        "default, 70% of the limit",
+        "default, 64mb",
     ),
     "maxmemory without its unit": _bad(
         {"config": {"maxmemory": 200}}, '.config.maxmemory = "200": 200 bytes; did you mean 200mb?'

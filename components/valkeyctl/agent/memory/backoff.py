@@ -2,9 +2,6 @@
 
 A replica retries at once, and every attempt costs its primary a fork. The primary therefore postpones that fork with
 `repl-diskless-sync-delay`, which works for any kind of replica, and blocks none for good if the agent fails.
-
-A member's sync also waits while the shard's allowance for pauses is used up, as by the previous sync of a rollout.
-Otherwise each attempt would spend what has been regained, and none would have enough to finish.
 """
 
 from __future__ import annotations
@@ -13,15 +10,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.agent.memory.reading import Reading, Replica
-from valkeyctl.agent.memory.rules import ALLOWANCE_S
-from valkeyctl.agent.memory.state import State
 from valkeyctl.dataplane.info import is_replica_entry, parse_subfields
 from valkeyctl.dataplane.memory_budget import SYNC_BACKOFF_S
 
 FORGET_S = 30.0
 """Seconds without a connection after which a replica's failures are forgotten."""
-SOLE_REPLICA_DELAY_S = 15
-"""The longest delay for a member while the shard has no other good copy. It is one of `SYNC_BACKOFF_S`."""
+MEMBER_DELAY_S = 15
+"""The longest delay for a member, whose shard lacks a copy meanwhile. It is one of `SYNC_BACKOFF_S`."""
 FREE_FAILURES = 1
 """The failures that cause no delay, because a restart or a switchover also interrupts a sync."""
 
@@ -46,70 +41,29 @@ class Backoff:
         delay_s: The value for `repl-diskless-sync-delay`.
         deferred: The waiting replicas to disconnect, because a shared fork is as slow as its slowest receiver.
         failed: The replicas whose repeated failure this reading has shown.
-        awaits_allowance: Memory ran short with most of the allowance used, and not all of it has been regained.
-        held: The members whose sync waits for that.
-        skips_compression: The next fork is to send an uncompressed RDB.
     """
 
     attempts: Mapping[Peer, Attempts] = field(default_factory=dict[Peer, Attempts])
     delay_s: int = 0
     deferred: tuple[Replica, ...] = ()
     failed: tuple[Peer, ...] = ()
-    awaits_allowance: bool = False
-    held: tuple[Peer, ...] = ()
-    skips_compression: bool = False
 
 
-def plan_backoff(reading: Reading, state: State, previous: Backoff) -> Backoff:
-    """Count the failed syncs, and return the delay of the next fork."""
-    awaits_allowance = _awaits_allowance(reading, state, previous)
+def plan_backoff(reading: Reading, previous: Backoff) -> Backoff:
+    """Count the failed syncs, and return the delay of the next fork. The replica with the fewest goes first."""
     syncing = [replica for replica in reading.replicas if replica.is_syncing]
-    members = tuple(_peer(replica) for replica in syncing if replica.is_member)
-    # The delay must be set before a member connects, because the server would fork at once.
-    is_member_next = bool(members) or not syncing
-    holds_syncs = awaits_allowance and is_member_next and reading.is_primary and reading.has_other_good_copy
-    backoff = _space_retries(reading, syncing, previous, min_delay_s=SYNC_BACKOFF_S[-1] if holds_syncs else 0)
-    held = members if holds_syncs and _are_all_waiting(syncing, reading) else ()
-    failures = [backoff.attempts[peer].failures for peer in members if peer in backoff.attempts]
-    skips_compression = _skips_compression(failures, was_held=bool(held) or previous.skips_compression)
-    return replace(backoff, awaits_allowance=awaits_allowance, held=held, skips_compression=skips_compression)
-
-
-def _skips_compression(failures: list[int], *, was_held: bool) -> bool:
-    """Return whether to skip compression, given the `failures` of each syncing member.
-
-    Compression takes up to three quarters of the child's CPU time, but helps on a slow link. Retries try both in turn.
-    """
-    if not failures:
-        return False
-    if min(failures) == 0:
-        return was_held
-    return min(failures) % 2 == 1
-
-
-def _awaits_allowance(reading: Reading, state: State, previous: Backoff) -> bool:
-    is_unknown = state.may_lack_pauses(reading.at)
-    if previous.awaits_allowance:
-        return is_unknown or bool(state.pauses)
-    # The pauses of a switchover alone do not show that a sync needs any.
-    is_memory_short = state.is_pausing or reading.is_near_limit
-    return is_memory_short and (is_unknown or state.paused_s > ALLOWANCE_S / 2)
-
-
-def _space_retries(reading: Reading, syncing: list[Replica], previous: Backoff, *, min_delay_s: int) -> Backoff:
-    """Return the backoff that follows from the failures. The replica with the fewest goes first."""
     attempts = _count_attempts(reading, previous.attempts)
     failing = {peer: one.failures for peer, one in attempts.items() if one.failures > FREE_FAILURES}
     if not failing:
-        return Backoff(attempts, min_delay_s)
+        return Backoff(attempts)
     failed = tuple(peer for peer, failures in failing.items() if failures > previous.attempts[peer].failures)
     if not syncing:
-        return Backoff(attempts, max(min_delay_s, _delay_s(min(failing.values()))), failed=failed)
+        return Backoff(attempts, _delay_s(min(failing.values())), failed=failed)
 
     first, *others = sorted(syncing, key=lambda replica: (failing.get(_peer(replica), 0), replica.client_id))
-    delay_s = max(min_delay_s, _delay_s(failing.get(_peer(first), 0)))
-    if first.is_member and not reading.has_other_good_copy:
-        delay_s = min(delay_s, SOLE_REPLICA_DELAY_S)
+    delay_s = _delay_s(failing.get(_peer(first), 0))
+    if first.is_member:
+        delay_s = min(delay_s, MEMBER_DELAY_S)
     is_fork_due = any(replica.age_s + 1 >= delay_s for replica in syncing)
     if not is_fork_due or not _are_all_waiting(syncing, reading):
         return Backoff(attempts, delay_s, failed=failed)

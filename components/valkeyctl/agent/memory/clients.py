@@ -8,7 +8,7 @@ from pathlib import Path
 
 from valkeyctl.agent.memory.reading import Reading
 from valkeyctl.agent.server.client import ServerConnection
-from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, with_loan, without_loan
+from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MemoryBudget, with_loan, without_loan
 from valkeyctl.dataplane.model import Address
 
 _DISCONNECTIONS = {
@@ -35,7 +35,7 @@ def _update_loan(link: ServerConnection, reading: Reading) -> None:
     usage = reading.usage
     copies = 2 if usage.child else 1
     taken = copies * reading.memory.used + reading.fragmented + reading["used_memory_vm_total"] + usage.sockets
-    available = min(reading.memory.limit or usage.limit, reading.budget.maxmemory)
+    available = min(reading.memory.limit or usage.limit, MemoryBudget.crowded(usage.limit).maxmemory)
     step = reading.budget.reserve // 4
     spare = (available - taken) // step * step
     config = with_loan(without_loan(reading.config), spare, has_aof=bool(reading["aof_enabled"]))

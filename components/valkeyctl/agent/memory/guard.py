@@ -2,7 +2,6 @@
 
 import math
 import time
-from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.agent import counters
@@ -12,7 +11,7 @@ from valkeyctl.agent.local_member import PodEvents
 from valkeyctl.agent.memory import clients
 from valkeyctl.agent.memory.backoff import Backoff, plan_backoff
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
-from valkeyctl.agent.memory.reading import Primary, Reading, Replica, Usage, read_usage
+from valkeyctl.agent.memory.reading import Reading, Replica, Usage, read_usage
 from valkeyctl.agent.memory.rules import Action, Cause, End, EndReason, Pause, Rewrite, decide
 from valkeyctl.agent.memory.state import State, observe
 from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError
@@ -20,11 +19,9 @@ from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.agent.write_pause import WritePause
 from valkeyctl.dataplane.memory_budget import MIB, SYNC_BACKOFF_S, SYNC_DELAY, MemoryBudget, limit_for_fork
-from valkeyctl.dataplane.settings import read_directives
 from valkeyctl.kube.labels import MemoryEvent
 
 SOURCE = "memory"
-COMPRESSION = "rdbcompression"
 GROWTH_BYTES_PER_S = 2000 * MIB
 """Twice the rate at which one server thread can copy pages. It sets the interval between checks."""
 MIN_INTERVAL_S = 0.01
@@ -45,9 +42,8 @@ class MemoryGuard:
         self._pause = WritePause(self._local, topology)
         self._connection = KeptConnection(self._local.open)
         self._events = PodEvents(self._local, SOURCE)
-        self._applied = AppliedConfig(self._environment.run, self._environment.spec_memory_limit)
-        self._cap = FragmentationCap(self._applied)
-        self._skips_compression = False
+        self._cap = FragmentationCap(AppliedConfig(self._environment.run, self._environment.spec_memory_limit))
+        self._paused_since = 0.0
         self._last: Reading | None = None
         self._state = State()
         self._backoff = Backoff()
@@ -80,20 +76,12 @@ class MemoryGuard:
             usage = read_usage(self._environment.run, end_child=True) or usage
         if usage.ended_child not in (0, self._reported_child) and self._last is not None:
             self._report_end(self._last, EndReason.LAST_RESORT)
-            self._state = replace(self._state, was_outrun=True)
+            self._state = replace(self._state, was_ended=True)
         self._reported_child = usage.ended_child
         if self._is_query_due(usage):
-            primary = self._query_primary(usage)
-            self._act(Reading.query(self._connection.open(), usage, primary, self._environment.data))
-
-    def _query_primary(self, usage: Usage) -> Primary:
-        if self._is_small(usage):
-            return Primary()
-        self._pause.connect()
-        with suppress(OSError, MalformedReplyError):
-            if self._pause.link is not None:
-                return Primary.query(self._pause.link)
-        return Primary()
+            if not self._is_small(usage):
+                self._pause.connect()
+            self._act(Reading.query(self._connection.open(), usage, self._environment.data))
 
     def _act(self, reading: Reading) -> None:
         previous = self._last or reading
@@ -114,6 +102,7 @@ class MemoryGuard:
         if isinstance(action, Pause):
             self._pause.renew(int(action.seconds * 1000), max_queued=reading.budget.reserve // 4)
             if not self._state.is_pausing:
+                self._paused_since = reading.at
                 self._events.warn(MemoryEvent.THROTTLED, f"delaying writes: {action.cause}")
             self._state = replace(self._state, is_pausing=True)
             return
@@ -127,7 +116,7 @@ class MemoryGuard:
             self._connection.open().execute(("BGREWRITEAOF",))
         if self._state.is_pausing:
             self._pause.end()
-            self._local.log.info(SOURCE, f"resuming writes after {self._state.current_pause_s(reading.at):.1f} s")
+            self._local.log.info(SOURCE, f"resuming writes after {reading.at - self._paused_since:.1f} s")
             self._state = replace(self._state, is_pausing=False)
 
     def _end(self, action: End, reading: Reading) -> None:
@@ -137,17 +126,15 @@ class MemoryGuard:
             read_usage(self._environment.run, end_child=True)
             self._reported_child = reading.usage.child
         self._report_end(reading, action.reason)
-        self._state = replace(self._state, was_outrun=False)
+        self._state = self._state.after_giving_up()
 
     def _disconnect(self, replicas: tuple[Replica, ...]) -> None:
         for replica in replicas:
             self._connection.open().execute(("CLIENT", "KILL", "ID", replica.client_id))
 
     def _back_off(self, reading: Reading) -> None:
-        previous = self._backoff
-        self._backoff = plan_backoff(reading, self._state, previous)
+        self._backoff = plan_backoff(reading, self._backoff)
         self._disconnect(self._backoff.deferred)
-        self._set_compression()
         delay_s = int(reading.config[SYNC_DELAY])
         # Any other value is a manual change, which the config sync reports.
         if delay_s != self._backoff.delay_s and delay_s in (0, *SYNC_BACKOFF_S):
@@ -158,18 +145,6 @@ class MemoryGuard:
                 MemoryEvent.SYNC_DELAYED,
                 f"delaying the next full sync of the replica at {host} (user {user}): {failures} in a row have failed",
             )
-        for _, host in set(self._backoff.held) - set(previous.held):
-            self._events.warn(
-                MemoryEvent.SYNC_DELAYED,
-                f"delaying the full sync of the replica at {host} by up to a minute, until writes may wait for it",
-            )
-
-    def _set_compression(self) -> None:
-        """Turn `rdbcompression` off for a sync or back on after it, unless `config` sets that directive."""
-        skips = self._backoff.skips_compression
-        if skips != self._skips_compression and COMPRESSION not in read_directives(self._applied.live):
-            self._connection.open().execute(("CONFIG", "SET", COMPRESSION, "no" if skips else "yes"))
-        self._skips_compression = skips
 
     def _limit_fragmentation(self, reading: Reading) -> bool:
         """Adjust `maxmemory`, and return whether writes should wait for that."""

@@ -1,4 +1,4 @@
-"""One reading of the server container's cgroup, which `memory.sh` reports, of the server, and of its primary."""
+"""One reading of the server container's cgroup, which `memory.sh` reports, and of the server."""
 
 from __future__ import annotations
 
@@ -13,15 +13,12 @@ from pathlib import Path
 from valkeyctl.agent.config.live import config_get
 from valkeyctl.agent.ipc import exchange_line
 from valkeyctl.agent.server.client import Reply, ServerConnection, info_fields, string_reply
-from valkeyctl.agent.server.datadir import TEMPORARY_AOF
 from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.dataplane.copies import Copy, is_good
-from valkeyctl.dataplane.info import Memory, parse_client_list, parse_memory, parse_subfields
+from valkeyctl.dataplane.info import Memory, parse_client_list, parse_memory
 from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MIB, SYNC_DELAY, MemoryBudget
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.replication.model import is_relay
-
-_LIST_REPLICAS = ("CLIENT", "LIST", "TYPE", "replica")
 
 
 @dataclass(frozen=True)
@@ -92,35 +89,6 @@ def _parse_replicas(reply: Reply) -> tuple[Replica, ...]:
     )
 
 
-def _replicates_relay(info: Mapping[str, str]) -> bool:
-    return is_relay(Address(info.get("master_host", ""), int(info.get("master_port", "0"))))
-
-
-@dataclass(frozen=True)
-class Primary:
-    """The server that a pause goes to, which may be the local one. The defaults stand for one that was not queried.
-
-    Attributes:
-        pause_calls: The number of `CLIENT PAUSE` commands that it has received from anyone.
-        writes: The number of changes to its data since it last saved an RDB file.
-        is_standby: It replicates a source, so a pause delays no client.
-    """
-
-    pause_calls: int | None = None
-    writes: int | None = None
-    is_standby: bool = False
-    replicas: tuple[Replica, ...] = ()
-
-    @classmethod
-    def query(cls, link: ServerConnection) -> Primary:
-        """Query the server. Raises OSError or MalformedReplyError."""
-        info, replicas = link.execute(("INFO", "persistence", "replication", "commandstats"), _LIST_REPLICAS)
-        fields = info_fields(info)
-        pause_calls = parse_subfields(fields.get("cmdstat_client|pause", "")).get("calls", "0")
-        writes = fields["rdb_changes_since_last_save"]
-        return cls(int(pause_calls), int(writes), _replicates_relay(fields), _parse_replicas(replicas))
-
-
 @dataclass(frozen=True)
 class Volume:
     """The server's data directory.
@@ -128,12 +96,10 @@ class Volume:
     Attributes:
         free: Its free bytes, or None if they are unknown.
         written: The size of the file that the server's child is writing.
-        lacks_aof: The server has no complete AOF yet, as after a full sync.
     """
 
     free: int | None = None
     written: int = 0
-    lacks_aof: bool = False
 
     @classmethod
     def read(cls, data: Path, child: int) -> Volume:
@@ -143,7 +109,7 @@ class Volume:
             with suppress(OSError):
                 written = (data / name).lstat().st_size
         try:
-            return cls(shutil.disk_usage(data).free, written, (data / "appendonlydir" / TEMPORARY_AOF).exists())
+            return cls(shutil.disk_usage(data).free, written)
         except OSError:
             return cls(written=written)
 
@@ -154,7 +120,6 @@ class Reading:
 
     Attributes:
         at: The monotonic time of the reading.
-        unsaved_s: The seconds since the server last saved an RDB file.
         is_held: A pause blocks the stream that the server replicates.
     """
 
@@ -163,21 +128,19 @@ class Reading:
     info: Mapping[str, str]
     config: Mapping[str, str]
     replicas: tuple[Replica, ...] = ()
-    primary: Primary = Primary()
     volume: Volume = Volume()
-    unsaved_s: float = 0.0
     is_held: bool = False
 
     @classmethod
-    def query(cls, link: ServerConnection, usage: Usage, primary: Primary, data: Path) -> Reading:
+    def query(cls, link: ServerConnection, usage: Usage, data: Path) -> Reading:
         """Query the local server, whose data directory is `data`. Raises as `config_get`."""
         info, replicas, upstreams = link.execute(
             ("INFO", "memory", "persistence", "replication", "stats", "keyspace"),
-            _LIST_REPLICAS,
+            ("CLIENT", "LIST", "TYPE", "replica"),
             ("CLIENT", "LIST", "TYPE", "master"),
         )
         fields = info_fields(info)
-        config = config_get(link, ("save", SYNC_DELAY, *LOAN_DIRECTIVES))
+        config = config_get(link, (SYNC_DELAY, *LOAN_DIRECTIVES))
         has_files = fields["aof_enabled"] == "1" or usage.child
         volume = Volume.read(data, usage.child) if has_files else Volume()
         return cls(
@@ -186,9 +149,7 @@ class Reading:
             info=fields,
             config=config,
             replicas=_parse_replicas(replicas),
-            primary=primary,
             volume=volume,
-            unsaved_s=time.time() - int(fields["rdb_last_save_time"]),
             is_held=any("b" in upstream["flags"] for upstream in parse_client_list(string_reply(upstreams))),
         )
 
@@ -227,14 +188,7 @@ class Reading:
         return [replica for replica in self.replicas if replica.is_syncing and replica.age_s + 1 >= fork_s]
 
     @property
-    def has_other_good_copy(self) -> bool:
-        """Return whether the shard has a good copy besides its primary and the local server."""
-        if self.is_primary:
-            return any(replica.is_member and replica.is_in_sync for replica in self.replicas)
-        # The list does not identify the local server, so any other member that has data counts.
-        return sum(replica.is_member and not replica.is_syncing for replica in self.primary.replicas) > 1
-
-    @property
     def follows_source(self) -> bool:
         """Return whether the server replicates the relay in its Pod, and no full sync is replacing its data."""
-        return _replicates_relay(self.info) and not self["master_sync_in_progress"]
+        upstream = Address(self.info.get("master_host", ""), self["master_port"])
+        return is_relay(upstream) and not self["master_sync_in_progress"]

@@ -33,8 +33,8 @@ TOLERATED_STALL_S = 5.0
 SAMPLE_S = 0.5
 SYNC_BYTES_PER_S = 50_000_000
 """The assumed speed of a full sync. `dev/bench/memory.py` reaches about this on two busy cores."""
-COPIED_PER_WRITE = 8192
-"""The copy-on-write of one write to a random key. The first 5,000 writes of 1 kB to a full cache copied 7.5 kB each."""
+COPIED_PER_WRITE = 6144
+"""The copy-on-write of one write to a random key. 13,000 writes of 1 kB to a full cache copied about this much each."""
 SMALL_BYTES = TOLERATED_STALL_S * SYNC_BYTES_PER_S
 """The size of a dataset whose whole sync is short enough."""
 FAILING_SYNC_REMEDY = (
@@ -90,7 +90,7 @@ def describe_stall(loads: Mapping[Member, WriteLoad], limits: Mapping[Member, in
     return (
         f"a full sync from {member} would stall its writes for about {stall_s:.0f} s, at "
         f"{format_bytes(load.memory.data)} and {load.writes_per_s:,.0f} writes a second, or fail if they may not wait "
-        "that long, as while another replica is in sync. To avoid that, set "
+        "that long. To avoid that, set "
         f"`resources.limits.memory` to {format_limit(needed)} and `config.maxmemory` to {load.memory.limit // MIB}mb"
     )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.cluster.slots.capacity import (
     DEFAULT_POLICY,
@@ -19,12 +19,17 @@ from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import read_servers
+from valkeyctl.operations.release import read_release
 
 _NOT_CHECKED = "lower the memory without checking that the data fits: "
+_LOWER_DEFAULT_SINCE = "0.5"
+_UPGRADE_SHARE = 0.9
+"""The share of the lower default that a server may use. The rest is for client buffers, and writes in the upgrade."""
 
 
 @dataclass(frozen=True)
@@ -41,42 +46,90 @@ class MemorySpec:
     eviction_blocker: str = ""
 
 
+@dataclass(frozen=True)
+class Measurement:
+    """The memory of a running instance.
+
+    Attributes:
+        servers: One member of each shard that responds.
+        problem: Why some shard was not measured, or "".
+    """
+
+    shards: int = 0
+    servers: Mapping[Member, Memory] = field(default_factory=dict[Member, Memory])
+    limits: Mapping[Member, PodLimits] = field(default_factory=dict[Member, PodLimits])
+    problem: str = ""
+
+
 def check_lower_memory(change: Change) -> None:
     """Check the data against a lower limit or `maxmemory`. Read-only.
 
     Warns if keys will be evicted or the data cannot be measured. Raises ChangeRefusedError if the data does not fit.
+    Where only the upgrade lowers `maxmemory`, both warnings are refusals, because the user has not asked for that.
     """
     if change.is_new and not change.running:
         return
-    if line := _measure(change):
-        change.engine.log_planned(line, warn=True)
-
-
-def _measure(change: Change) -> str:
     old = _memory_spec(change.old)
     new = _memory_spec(change.as_pause)
     if not is_lower(new.limit, old.limit) and not is_lower(new.maxmemory, old.maxmemory):
-        return ""
+        return
+    measured = _measure(change)
+    if _upgrade_lowers_default(change, old, new):
+        refuse_lower_default(old, new, measured)
+    adds_shards = (change.new.shards or 1) > measured.shards
+    if line := evaluate(new, measured.servers, measured.limits, adds_shards=adds_shards):
+        change.engine.log_planned(line, warn=True)
+    elif measured.problem and not change.is_new:
+        change.engine.log_planned(_NOT_CHECKED + measured.problem, warn=True)
+
+
+def _measure(change: Change) -> Measurement:
     if change.old.paused:
-        return f"{_NOT_CHECKED}the instance is paused. A server cannot start with more data than its limit"
+        return Measurement(problem="the instance is paused. A server cannot start with more data than its limit")
     try:
         live = find_instance(change.as_pause)
         if live is None:
-            return ""
+            return Measurement()
         limits = read_limits(live.discovery)
         with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
             servers = read_servers(pool, live.discovery())
     except ValkeyctlError as error:
-        return "" if change.is_new else f"{_NOT_CHECKED}{error.problem}"
+        return Measurement(problem=error.problem)
     # A replica stands in for a primary that does not respond.
     by_role = sorted(servers.items(), key=lambda item: item[1].is_primary)
     measured = {member.shard: (member, server.memory) for member, server in by_role}
-    adds_shards = (change.new.shards or 1) > live.spec.shards
-    line = evaluate(new, dict(measured.values()), limits, adds_shards=adds_shards)
     silent = [f"s{shard}" for shard in range(live.spec.shards) if shard not in measured]
-    if not line and silent and not change.is_new:
-        return f"{_NOT_CHECKED}no server of {', '.join(silent)} responds"
-    return line
+    problem = f"no server of {', '.join(silent)} responds" if silent else ""
+    return Measurement(live.spec.shards, dict(measured.values()), limits, problem)
+
+
+def _upgrade_lowers_default(change: Change, old: MemorySpec, new: MemorySpec) -> bool:
+    has_default = new.limit is not None and new.maxmemory == MemoryBudget(new.limit).maxmemory
+    lowers_limit = not change.is_new and is_lower(new.limit, old.limit)
+    if not has_default or lowers_limit:
+        return False
+    release = read_release(change.new.api, change.new)
+    return bool(release) and is_newer(_LOWER_DEFAULT_SINCE, release)
+
+
+def refuse_lower_default(old: MemorySpec, new: MemorySpec, measured: Measurement) -> None:
+    """Raise ChangeRefusedError, with the line that keeps `maxmemory`, unless all data is known to fit. Pure."""
+    current = old.maxmemory or max((memory.limit for memory in measured.servers.values()), default=0)
+    if not new.maxmemory or current <= new.maxmemory:
+        return
+    used = max((memory.used for memory in measured.servers.values()), default=0)
+    if used > _UPGRADE_SHARE * new.maxmemory:
+        risk = f"a server uses {used // MIB} MiB"
+    elif measured.problem:
+        risk = f"the data cannot be measured: {measured.problem}"
+    else:
+        return
+    raise ChangeRefusedError(
+        "the upgrade could evict keys or reject writes; nothing was changed",
+        cause=f"the default `maxmemory` falls from {current // MIB} MiB to {new.maxmemory // MIB} MiB, and {risk}",
+        remedy=f"To keep the current value, add `maxmemory: {current}` to the instance's `config`. With many writes, "
+        f"set `resources.limits.memory` to {format_limit(limit_for(current))} instead, which leaves room for forks.",
+    )
 
 
 def _memory_spec(inputs: PreflightInputs) -> MemorySpec:

@@ -66,11 +66,11 @@ def test_settings_unsupported_by_older_versions_are_listed(
 @pytest.mark.parametrize(
     ("more", "buffers"),
     [
-        ({}, "normal 33554432 0 0 replica 40265318 0 0 pubsub 33554432 8388608 60"),
-        ({"config": {"maxmemory": "128mb"}}, "normal 33554432 0 0 replica 67108864 0 0 pubsub 33554432 8388608 60"),
+        ({}, "normal 33554432 0 0 replica 67108864 0 0 pubsub 33554432 8388608 60"),
+        ({"config": {"maxmemory": "96mb"}}, "normal 33554432 0 0 replica 83886080 0 0 pubsub 33554432 8388608 60"),
         (
             {"config": {"client-output-buffer-limit": "normal 1gb 0 0"}},
-            "normal 1073741824 0 0 replica 40265318 0 0 pubsub 33554432 8388608 60",
+            "normal 1073741824 0 0 replica 67108864 0 0 pubsub 33554432 8388608 60",
         ),
         (
             {"config": {"client-output-buffer-limit": "replica 64mb 1mb 5"}},
@@ -98,7 +98,7 @@ def test_appendonly_value_is_case_insensitive(args: type[ClusterArgs | ReplicaAr
 @pytest.mark.parametrize(
     ("limit", "config", "needed"),
     [
-        ("8Gi", {}, "18Gi"),
+        ("8Gi", {}, "15Gi"),
         ("8Gi", {"maxmemory": "100mb"}, "300Mi"),
         ("8Gi", {"maxmemory": "100mb", "appendonly": "no", "save": "60 1"}, "200Mi"),
         ("8Gi", {"maxmemory": "100mb", "save": "60 1"}, "400Mi"),
@@ -125,5 +125,5 @@ def test_maxmemory_that_leaves_no_room_for_a_fork_gets_a_warning() -> None:
         )
 
     assert "85% of the memory limit" in warning("256Mi", maxmemory="218mb")
-    assert "at least 320Mi" in warning("256Mi", maxmemory="218mb")
-    assert warning("320Mi", maxmemory="218mb") == warning("256Mi") == warning("64Gi") == ""
+    assert "at least 448Mi" in warning("256Mi", maxmemory="218mb")
+    assert warning("448Mi", maxmemory="218mb") == warning("256Mi") == warning("64Gi") == ""
