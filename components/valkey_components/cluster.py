@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any
 
 import pulumi
@@ -11,14 +10,13 @@ from pulumi import ResourceOptions
 
 from valkeyctl.kube.labels import CLUSTER, workload_name
 from valkeyctl.providers import ShardGuard, SlotAssignment
-from valkeyctl.providers.assignment_args import SlotAssignmentArgs
-from valkeyctl.providers.preflight import PreflightArgs
+from valkeyctl.providers.base import ResourceArgs
 
 from .args.cluster import ClusterArgs
 from .base import ValkeyInstance
 from .children.monitoring import create_monitoring
 from .children.prerequisites import create_certificate
-from .children.workloads import create_workloads
+from .children.workloads import Workloads, create_workloads
 from .config.render import node_timeout_ms
 from .input_types import ClusterArgsDict
 from .inputs import Inputs
@@ -65,12 +63,19 @@ class ValkeyCluster(ValkeyInstance):
         children = self._children
         with children.preflight.collecting_objects():
             prerequisites = self._create_prerequisites(create_certificate(children, servers.args.tls))
-            shards = [one for shard in range(servers.shards) for one in self._create_shard(shard, prerequisites)]
+            workloads: Workloads = {}
+            guards: list[ShardGuard] = []
+            for shard in range(servers.shards):
+                created = create_workloads(children, servers, shard, prerequisites)
+                workloads.update(created)
+                after = children.options(*created.values())
+                guards.append(ShardGuard(workload_name(name, shard), children.preflight, after, shard=shard))
             assignment = SlotAssignment(
                 name,
                 children.access.connection,
                 servers.assignment_args(),
-                children.options(children.preflight, *shards),
+                workloads,
+                children.options(children.preflight, *workloads.values(), *guards),
             )
             create_monitoring(children, servers, assignment)
 
@@ -84,45 +89,34 @@ class ValkeyCluster(ValkeyInstance):
         """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
         return {**super().summary, "layout": self.layout, "primaries": self.primaries}
 
-    def _create_shard(self, shard: int, prerequisites: pulumi.Resource) -> list[pulumi.Resource]:
-        """Create the workloads of a shard, and the guard that blocks their deletion while the shard holds data."""
-        children = self._children
-        servers = self._servers
-        workloads = create_workloads(children, servers, shard, prerequisites)
-        name = workload_name(servers.instance, shard)
-        opts = children.options(*workloads)
-        return [*workloads, ShardGuard(name, children.preflight, opts, shard=shard)]
-
 
 class ClusterServers(Servers[ClusterArgs]):
     """The servers of a cluster."""
 
     architecture = CLUSTER
 
-    def preflight_args(self) -> PreflightArgs:
+    def _shared_args(self) -> ResourceArgs:
         """Add the shards and their slots."""
-        return replace(super().preflight_args(), shards=self.shards, slots=self.derive(self._slots))
+        return {**super()._shared_args(), "shards": self.shards, "slots": self.derive(self._slots)}
 
-    def assignment_args(self) -> SlotAssignmentArgs:
+    def assignment_args(self) -> ResourceArgs:
         """Return the inputs of `SlotAssignment`."""
         args = self.args
         derive = self.derive
-        return SlotAssignmentArgs(
-            servers=self._server_args(),
-            shards=args.shards,
-            code_version=self.code.version,
-            slots=derive(self._slots),
-            node_timeout_ms=derive(lambda: node_timeout_ms(args)),
-            takeover_after_s=derive(lambda: args.takeover.after_s if args.takeover else None),
-            migration=derive(lambda: dict(args.migration)),
-            primary_ordinals=derive(
+        return {
+            **super().assignment_args(),
+            "code_version": self.code.version,
+            "node_timeout_ms": derive(lambda: node_timeout_ms(args)),
+            "takeover_after_s": derive(lambda: args.takeover.after_s if args.takeover else None),
+            "migration": derive(lambda: dict(args.migration)),
+            "primary_ordinals": derive(
                 lambda: {str(shard): ordinal for shard, ordinal in args.primary_ordinals.items()} or None
             ),
-            spread_primaries=derive(lambda: list(args.scheduling.primary_axes) or None),
-            prefer_ordinal_zero=derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
-            automatic_switchover=derive(lambda: args.automatic_switchover),
-            parallel_shards=derive(lambda: args.rollout.max_parallel_shards),
-        )
+            "spread_primaries": derive(lambda: list(args.scheduling.primary_axes) or None),
+            "prefer_ordinal_zero": derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
+            "automatic_switchover": derive(lambda: args.automatic_switchover),
+            "parallel_shards": derive(lambda: args.rollout.max_parallel_shards),
+        }
 
     def _slots(self) -> dict[str, str] | None:
         """Return the explicit slot layout, or None if the spec has none."""

@@ -22,8 +22,7 @@ from valkeyctl.kube.labels import (
     system_secret_name,
 )
 from valkeyctl.kube.pods.selectors import Labels
-from valkeyctl.providers.assignment_args import PrimaryAssignmentArgs
-from valkeyctl.providers.preflight import PreflightArgs
+from valkeyctl.providers.base import ResourceArgs
 
 from .args.deferred import lazy
 from .args.instance import Persistence
@@ -113,18 +112,18 @@ class FailoverServers(GroupServers[FailoverArgs]):
         """Return the Secrets of a replication group, and that of the Sentinels' clients."""
         return [*super().connection_sources(), self.sentinel_set]
 
-    def preflight_args(self) -> PreflightArgs:
+    def preflight_args(self) -> ResourceArgs:
         """Return the inputs of a replication group, and those that describe its Sentinels."""
-        return replace(
-            super().preflight_args(),
-            sentinels=self.derive(self._sentinel),
-            sentinel_storage=self.derive(self._sentinel_storage),
-            sentinel_start=self.derive(self._sentinel_start),
-        )
+        return {
+            **super().preflight_args(),
+            "sentinels": self.derive(self._sentinel),
+            "sentinel_storage": self.derive(self._sentinel_storage),
+            "sentinel_start": self.derive(self._sentinel_start),
+        }
 
-    def assignment_args(self) -> PrimaryAssignmentArgs:
+    def assignment_args(self) -> ResourceArgs:
         """Return the inputs of `PrimaryAssignment`."""
-        return replace(super().assignment_args(), sentinel=self.derive(self._sentinel))
+        return {**super().assignment_args(), "sentinel": self.derive(self._sentinel)}
 
     def sentinel_args(self) -> SentinelArgs:
         """Return the arguments of the instance's Sentinels. Image, storage and Pod settings default to the servers'."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any, TypeVar
 
 import pulumi
@@ -12,8 +11,7 @@ from pulumi import Alias, ResourceOptions
 from valkeyctl.kube.labels import FAILOVER, REPLICA, primary_service_name, replicas_service_name
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers import PrimaryAssignment
-from valkeyctl.providers.assignment_args import PrimaryAssignmentArgs
-from valkeyctl.providers.preflight import PreflightArgs
+from valkeyctl.providers.base import ResourceArgs
 
 from .args.replication import FailoverArgs, ReplicaArgs
 from .base import ValkeyInstance, component_type
@@ -69,9 +67,9 @@ class ValkeyReplicationGroup(ValkeyInstance):
             sentinel_monitors = [self.sentinels.monitor] if self.sentinels else []
             # The StatefulSets do not wait for each other's Pods. A pause scales the Sentinels first.
             workloads = create_workloads(children, servers, SHARD, prerequisites, *sentinel_workloads)
-            last = children.options(children.preflight, *workloads, *sentinel_monitors)
+            last = children.options(children.preflight, *workloads.values(), *sentinel_monitors)
             assignment = PrimaryAssignment(
-                servers.instance, children.access.connection, servers.assignment_args(), last
+                servers.instance, children.access.connection, servers.assignment_args(), workloads, last
             )
             create_monitoring(children, servers, assignment)
 
@@ -106,27 +104,25 @@ class GroupServers(Servers[GroupArgsT_co]):
     def _topology_rules(self) -> Sequence[Rule]:
         return replication_rules(self.instance)
 
-    def preflight_args(self) -> PreflightArgs:
+    def _shared_args(self) -> ResourceArgs:
         """Add the architecture, and the source that the instance follows."""
-        return replace(super().preflight_args(), architecture=self.architecture, source=self.derive(self._source))
+        return {**super()._shared_args(), "architecture": self.architecture, "source": self.derive(self._source)}
 
-    def assignment_args(self) -> PrimaryAssignmentArgs:
+    def assignment_args(self) -> ResourceArgs:
         """Return the inputs of `PrimaryAssignment`."""
         args = self.args
         derive = self.derive
-        return PrimaryAssignmentArgs(
-            servers=self._server_args(),
-            architecture=self.architecture,
-            primary_ordinal=derive(lambda: args.primary),
-            switchover=derive(
+        return {
+            **super().assignment_args(),
+            "primary_ordinal": derive(lambda: args.primary),
+            "switchover": derive(
                 lambda: args.switchover and {"to": str(args.switchover.to), "token": args.switchover.token}
             ),
-            automatic_failover_s=derive(lambda: args.lease_duration_s),
-            min_replicas_to_write=derive(lambda: min_replicas_to_write(args)),
-            source=derive(self._source),
-            promotion_token=derive(lambda: args.standby and args.standby.promotion_token),
-            zone_hints=derive(lambda: bool(args.networking.access.traffic_distribution) or None),
-        )
+            "automatic_failover_s": derive(lambda: args.lease_duration_s),
+            "min_replicas_to_write": derive(lambda: min_replicas_to_write(args)),
+            "promotion_token": derive(lambda: args.standby and args.standby.promotion_token),
+            "zone_hints": derive(lambda: bool(args.networking.access.traffic_distribution) or None),
+        }
 
     def _source(self) -> Mapping[str, Any] | None:
         """Return the `source` input of `PrimaryAssignment`, or None if the instance follows no source."""

@@ -13,8 +13,7 @@ from pulumi import ResourceOptions
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
 from valkeyctl.providers import Preflight, SentinelMonitor
-from valkeyctl.providers.preflight import PreflightArgs
-from valkeyctl.providers.sentinels import SentinelMonitorArgs
+from valkeyctl.providers.base import ResourceArgs
 
 from .args.access import Access
 from .args.instance import Location
@@ -175,25 +174,26 @@ class ValkeySentinel(pulumi.ComponentResource):
             certificate = create_certificate(children, args.tls)
             self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, after=certificate))
 
-    def _preflight_args(self) -> PreflightArgs:
+    def _preflight_args(self) -> ResourceArgs:
         name = self._pods.set_name
         args = self._args
         derive = self._derive
         dns_names = sentinel_certificate_names(name, args.replicas)
-        return PreflightArgs(
-            owner=self._identity.owner,
-            namespace=args.namespace,
-            instance=name,
-            architecture=SENTINEL,
-            timeout_s=TIMEOUT_S,
-            pod_templates=derive(lambda: [(name, self._pods.key, self._template())]),
-            start=derive(lambda: None if is_supported_release(args.server_image) else {"image": args.server_image}),
-            dry_run_placement=derive(lambda: dry_run_placement(args.scheduling, self._template())),
-            storage=derive(lambda: workloads.storage_of(args.persistence)),
-            version=derive(lambda: version_label(args.server_image)),
-            tls=derive(lambda: preflight_input(args.networking, name, dns_names)),
-            cluster_domain=derive(lambda: args.networking.cluster_domain),
-        )
+        return {
+            "owner": self._identity.owner,
+            "namespace": args.namespace,
+            "instance": name,
+            "architecture": SENTINEL,
+            "timeout_s": TIMEOUT_S,
+            "pod_templates": derive(lambda: [(name, self._pods.key, self._template())]),
+            "start": derive(lambda: None if is_supported_release(args.server_image) else {"image": args.server_image}),
+            "dry_run_placement": derive(lambda: dry_run_placement(args.scheduling, self._template())),
+            "storage": derive(lambda: workloads.storage_of(args.persistence)),
+            "version": derive(lambda: version_label(args.server_image)),
+            "tls": derive(lambda: preflight_input(args.networking, name, dns_names)),
+            "cluster_domain": derive(lambda: args.networking.cluster_domain),
+            "paused": False,
+        }
 
     def _create_children(self, context: InstanceContext) -> None:
         name = self._pods.set_name
@@ -206,19 +206,21 @@ class ValkeySentinel(pulumi.ComponentResource):
         self.workload = children.statefulset(
             name, template, *prerequisites, size=args.replicas, paused=context.paused, persistence=args.persistence
         )
-        desired = SentinelMonitorArgs(
-            owner=identity.owner,
-            namespace=args.namespace,
-            set_name=name,
-            replicas=args.replicas,
-            port=SENTINEL_PORT,
-            credentials=derive(lambda: system_credentials(name, tls=self._pods.tls or "")),
-            workload_revision=derive(self._revision),
-            paused=context.paused,
-            timeout_s=context.timeout_s,
-            volumes=derive(lambda: workloads.volumes_of(args.persistence)),
+        desired = {
+            "owner": identity.owner,
+            "namespace": args.namespace,
+            "set_name": name,
+            "replicas": args.replicas,
+            "port": SENTINEL_PORT,
+            "credentials": derive(lambda: system_credentials(name, tls=self._pods.tls or "")),
+            "workload_revision": derive(self._revision),
+            "paused": context.paused,
+            "timeout_s": context.timeout_s,
+            "volumes": derive(lambda: workloads.volumes_of(args.persistence)),
+        }
+        self.monitor = SentinelMonitor(
+            name, children.access.connection, desired, self.workload, children.options(self.workload)
         )
-        self.monitor = SentinelMonitor(name, children.access.connection, desired, children.options(self.workload))
         # Sentinels have no agents, so only exporters can be scraped.
         if args.monitoring.pod_monitor and args.exporter.enabled:
             create_pod_monitor(children, name, args.monitoring, identity.selector, [exporter.PORT_NAME])

@@ -28,8 +28,7 @@ from valkeyctl.kube.pods.selectors import Labels
 from valkeyctl.kube.pods.size import size_of, sized_revision, without_size
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL, ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.providers.assignment_args import ServerArgs
-from valkeyctl.providers.preflight import PreflightArgs
+from valkeyctl.providers.base import ResourceArgs
 
 from .args.cluster import ClusterArgs
 from .args.instance import config_warnings, name_problems
@@ -207,75 +206,68 @@ class Servers(Generic[ArgsT_co]):
         """Return the RBAC rules that only the agents of this topology need."""
         return ()
 
-    def preflight_args(self) -> PreflightArgs:
-        """Return the inputs of `Preflight` that all topologies have. A subclass adds its own."""
+    def _shared_args(self) -> ResourceArgs:
+        """Return the inputs of both `Preflight` and the assignment. A subclass adds its own, here and below."""
         args = self.args
         derive = self.derive
-        return PreflightArgs(
-            owner=self.identity.owner,
-            namespace=args.namespace,
-            instance=self.instance,
-            pod_templates=derive(self._pod_templates),
-            job_templates=derive(lambda: [(name, "", spec()) for name, spec in self.cron_jobs().items()]),
-            storage=derive(lambda: workloads.storage_of(args.persistence)),
-            start=derive(lambda: start_input(args)),
-            dry_run_placement=derive(
+        return {
+            "owner": self.identity.owner,
+            "namespace": args.namespace,
+            "instance": self.instance,
+            "replicas": args.replicas,
+            "port": CLIENT_PORT,
+            "cluster_domain": derive(lambda: args.networking.cluster_domain),
+            "credentials": self.credentials,
+            "timeout_s": derive(lambda: args.timeout_s),
+            "allow_data_loss": derive(lambda: args.allow_data_loss),
+            "persistent": derive(lambda: persists_data(args)),
+            "users": derive(lambda: encode(self.users)),
+            "connection_secrets": derive(lambda: encode(self.connection_secrets)),
+            "workload_revision": derive(self.revision),
+            "may_add_replica": derive(self._may_add_replica),
+            "extra_copy": derive(lambda: args.rollout.extra_copy),
+            "version": derive(lambda: version_label(args.server_image)),
+            "paused": args.paused,
+            "access": derive(lambda: access_input(args.networking.access, args.exposed_services)),
+        }
+
+    def preflight_args(self) -> ResourceArgs:
+        """Return the fields of `PreflightInputs`."""
+        args = self.args
+        derive = self.derive
+        return {
+            **self._shared_args(),
+            "pod_templates": derive(self._pod_templates),
+            "job_templates": derive(lambda: [(name, "", spec()) for name, spec in self.cron_jobs().items()]),
+            "storage": derive(lambda: workloads.storage_of(args.persistence)),
+            "start": derive(lambda: start_input(args)),
+            "dry_run_placement": derive(
                 lambda: dry_run_placement(args.scheduling, self._template()) if start_input(args) else None
             ),
-            version=derive(lambda: version_label(args.server_image)),
-            tls=derive(self.tls_input),
-            cluster_domain=derive(lambda: args.networking.cluster_domain),
-            persistent=derive(lambda: persists_data(args)),
-            settings=derive(lambda: settings_input(args)["live"]),
-            users=derive(lambda: encode(self.users)),
-            connection_secrets=derive(lambda: encode(self.connection_secrets)),
-            replicas=args.replicas,
-            workload_revision=derive(self.revision),
-            allow_data_loss=derive(lambda: args.allow_data_loss),
-            allow_downtime=args.may_stop_pods,
-            credentials=self.credentials,
-            client_secret=derive(lambda: {"secretName": self.password.name, "key": self.password.key}),
-            paused=args.paused,
-            may_add_replica=derive(self._may_add_replica),
-            timeout_s=derive(lambda: args.timeout_s),
-            has_bootstrap=args.bootstrap_job is not None,
-            access=derive(lambda: access_input(args.networking.access, args.exposed_services)),
-        )
+            "tls": derive(self.tls_input),
+            "settings": derive(lambda: settings_input(args)["live"]),
+            "allow_downtime": args.may_stop_pods,
+            "client_secret": derive(lambda: {"secretName": self.password.name, "key": self.password.key}),
+            "has_bootstrap": args.bootstrap_job is not None,
+        }
 
-    def _server_args(self) -> ServerArgs:
-        """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share."""
+    def assignment_args(self) -> ResourceArgs:
+        """Return the fields of `AssignmentInputs`."""
         args = self.args
         derive = self.derive
-        return ServerArgs(
-            owner=self.identity.owner,
-            namespace=args.namespace,
-            instance=self.instance,
-            replicas=args.replicas,
-            port=CLIENT_PORT,
-            cluster_domain=derive(lambda: args.networking.cluster_domain),
-            credentials=self.credentials,
-            timeout_s=derive(lambda: args.timeout_s),
-            allow_data_loss=derive(lambda: args.allow_data_loss),
-            persistent=derive(lambda: persists_data(args)),
-            heal=derive(lambda: args.agent.heal),
-            settings=derive(lambda: settings_input(args)),
-            memory_limit=derive(lambda: memory_limit(args)),
-            size=derive(lambda: size_of({"resources": args.resources.model_dump(exclude_none=True)})),
-            modules=derive(lambda: [module.path for module in args.modules or ()] or None),
-            warnings=derive(lambda: configuration_warnings(args) or None),
-            users=derive(lambda: encode(self.users)),
-            connection_secrets=derive(lambda: encode(self.connection_secrets)),
-            rotate=derive(lambda: args.auth.rotate),
-            workload_revision=derive(self.revision),
-            volumes=derive(lambda: workloads.volumes_of(args.persistence)),
-            may_add_replica=derive(self._may_add_replica),
-            extra_copy=derive(lambda: args.rollout.extra_copy),
-            version=derive(lambda: version_label(args.server_image)),
-            paused=args.paused,
-            access=derive(lambda: access_input(args.networking.access, args.exposed_services)),
-            backup_location=derive(lambda: args.backup and location_of(args.backup.destination, self.instance)),
-            bootstrap=derive(lambda: encode(bootstrap_input(self.instance, args))),
-        )
+        return {
+            **self._shared_args(),
+            "heal": derive(lambda: args.agent.heal),
+            "settings": derive(lambda: settings_input(args)),
+            "memory_limit": derive(lambda: memory_limit(args)),
+            "size": derive(lambda: size_of({"resources": args.resources.model_dump(exclude_none=True)})),
+            "modules": derive(lambda: [module.path for module in args.modules or ()] or None),
+            "warnings": derive(lambda: configuration_warnings(args) or None),
+            "rotate": derive(lambda: args.auth.rotate),
+            "volumes": derive(lambda: workloads.volumes_of(args.persistence)),
+            "backup_location": derive(lambda: args.backup and location_of(args.backup.destination, self.instance)),
+            "bootstrap": derive(lambda: encode(bootstrap_input(self.instance, args))),
+        }
 
     def tls_input(self) -> dict[str, Any] | None:
         """Return the `tls` input of `Preflight` and `IssuedCertificate`."""

@@ -159,7 +159,7 @@ class Children:
         paused: bool,
         persistence: Persistence | None,
         shard: int | None = None,
-    ) -> pulumi.Resource:
+    ) -> kubernetes.apps.v1.StatefulSet:
         """Create the StatefulSet of a shard or a set of Sentinels. It depends on `after`.
 
         With `persistence`, each of its `size` Pods gets a PVC under the name that the StatefulSet controller expects.

@@ -86,11 +86,11 @@ def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resou
     if tls is None or tls.certificate.issuer_ref is None:
         return []
     args = children.preflight.args
-    name = tls.secret_of(args.instance)
+    name = tls.secret_of(args["instance"])
     namespace = children.identity.namespace
     metadata: Any = children.identity.metadata(name, annotations=NO_WAIT)
     owned = {"labels": children.identity.labels(), "annotations": {OWNER_ANNOTATION: children.identity.owner}}
-    spec = pulumi.Output.all(args.tls, namespace, children.added).apply(
+    spec = pulumi.Output.all(args["tls"], namespace, children.added).apply(
         lambda known: certificate_spec(known[0], known[1], with_added(owned, known[2]))
     )
     certificate = kubernetes.apiextensions.CustomResource(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeAlias
+
 import pulumi
 import pulumi_kubernetes as kubernetes
 
@@ -14,13 +16,14 @@ from ..manifests.pod.template import pod_template
 from ..servers import Args, Servers
 from .context import Children
 
+Workloads: TypeAlias = "dict[str, kubernetes.apps.v1.StatefulSet | kubernetes.apps.v1.Deployment]"
 
-def create_workloads(
-    children: Children, servers: Servers[Args], shard: int, *after: pulumi.Resource
-) -> list[pulumi.Resource]:
-    """Create the StatefulSet of a shard, or the Deployments of its members. They depend on `after`."""
+
+def create_workloads(children: Children, servers: Servers[Args], shard: int, *after: pulumi.Resource) -> Workloads:
+    """Create the StatefulSet of a shard, or the Deployments of its members, by name. They depend on `after`."""
     if servers.workload_kind is WorkloadKind.DEPLOYMENT:
-        return [_create_deployment(children, servers, member, *after) for member in servers.members(shard)]
+        names = {WorkloadKind.DEPLOYMENT.workload_name(servers.instance, one): one for one in servers.members(shard)}
+        return {name: _create_deployment(children, servers, member, *after) for name, member in names.items()}
     args = servers.args
     declared = servers.derive(lambda: pod_template(servers.current_pod(shard)))
     template = children.preflight.admitted(workload_name(servers.instance, 0), declared)
@@ -29,12 +32,12 @@ def create_workloads(
     workload = children.statefulset(
         name, template, *after, size=size, paused=args.paused, persistence=args.persistence, shard=shard
     )
-    return [workload]
+    return {name: workload}
 
 
 def _create_deployment(
     children: Children, servers: Servers[Args], member: Member, *after: pulumi.Resource
-) -> pulumi.Resource:
+) -> kubernetes.apps.v1.Deployment:
     name = WorkloadKind.DEPLOYMENT.workload_name(servers.instance, member)
     template = servers.derive(lambda: workloads.member_template(servers.current_pod(member.shard), member))
     spec = workloads.deployment_spec(

@@ -31,6 +31,7 @@ from valkeyctl.cli.memory import (
     memory_conditions,
     read_pod_warnings,
 )
+from valkeyctl.cli.placement import eviction_commands, with_remedy
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
@@ -40,7 +41,6 @@ from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
-from valkeyctl.dataplane.placement.tolerance import with_remedy
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ServerView
@@ -314,10 +314,7 @@ def _overview(found: FoundInstance, transport: str) -> Overview:
             result = _unreachable(recorded, found, error)
         else:
             result = _current(recorded, found.status, observation, limits)
-            zones = {**(found.status.zones if found.status else {}), **observation.zones}
-            check = ToleranceCheck(api, found.namespace, found.desired, zones)
-            tolerance = check.conditions(result.phase, observation.report.primaries, observation.pods)
-            result = replace(result, conditions=(*result.conditions, *guard, *map(with_remedy, tolerance)))
+            result = replace(result, conditions=(*result.conditions, *guard, *_tolerance(found, result, observation)))
             result = _with_agent_checks(found, result, observation)
     if (source := found.desired.source) is not None:
         observed = None
@@ -403,6 +400,17 @@ def _current(
         server_version=observation.report.server_version,
         observed_at="",
     )
+
+
+def _tolerance(found: FoundInstance, current: Overview, observation: _Observation) -> list[Condition]:
+    """Return the condition `FaultTolerant` with its remedy, if it applies."""
+    zones = {**(found.status.zones if found.status else {}), **observation.zones}
+    primaries = observation.report.primaries
+    check = ToleranceCheck(found.api, found.namespace, found.desired, zones)
+    return [
+        with_remedy(condition, eviction_commands(found.desired, observation.pods, primaries.values(), zones))
+        for condition in check.conditions(current.phase, primaries, observation.pods)
+    ]
 
 
 def _with_agent_checks(found: FoundInstance, current: Overview, observation: _Observation) -> Overview:

@@ -64,11 +64,6 @@ CONTROLLER_REVISION_LABEL = "controller-revision-hash"
 #: the mounted desired state.
 MEMORY_LIMIT_ANNOTATION = "valkeyctl/memory-limit"
 MEMORY_LIMIT_FILE = "resized-memory-limit"
-#: On a server Pod: `MOVE_DUE` makes it outdated, so that the scheduler places it again. `MOVE_TRIED` on any Pod of an
-#: instance prevents further moves (ADR 17).
-MOVE_ANNOTATION = "valkeyctl/move"
-MOVE_DUE = "due"
-MOVE_TRIED = "tried"
 #: On a server or Sentinel Pod: a digest of its agent and scripts.
 CODE_ANNOTATION = "valkeyctl/code"
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import (
@@ -27,19 +26,28 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.ownership import ObjectRef, check_ownership
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
-from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, SecretReference, SentinelConfig, SourceConfig
-from valkeyctl.kube.records.serialization import JSON_KEY, decode
+from valkeyctl.kube.pods.size import server_container, size_of
+from valkeyctl.kube.records.desired_state import (
+    ConnectionSecretSpec,
+    ReplicationSection,
+    SecretReference,
+    SentinelConfig,
+    SourceConfig,
+)
+from valkeyctl.kube.records.serialization import JSON_KEY
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage, storage_from
 from valkeyctl.kube.secrets import is_pod_running, running_servers
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import (
     WRITE_RETRY_S,
-    ExternalAccess,
-    InstanceRef,
+    AssignmentInputs,
+    InstanceInputs,
     Props,
+    decode_props,
     instance_ref_of,
     is_unknown,
+    known_props,
     owners,
     parse_sentinel_config,
 )
@@ -93,8 +101,8 @@ class StartInputs:
 
 
 @dataclass(frozen=True, kw_only=True)
-class PreflightInputs(InstanceRef):
-    """The properties of `Preflight`, whose arguments describe them. `Downtime` and `IssuedCertificate` have a subset.
+class PreflightInputs(InstanceInputs):
+    """The properties of `Preflight`. `Downtime` and `IssuedCertificate` have a subset.
 
     A property that is missing, as in the state of an earlier release, or unknown has its default.
 
@@ -102,6 +110,19 @@ class PreflightInputs(InstanceRef):
         unknown: The names of the properties that are unknown in this preview.
         former_owners: The previous names of a renamed stack.
         objects: The Kubernetes objects that the instance writes. A name may be unknown.
+        architecture: `sentinel` means a standalone set of Sentinels, which skips the checks and steps for servers.
+        pod_templates: One for each kind of Pod, which the API server validates in a dry run.
+        job_templates: The same for each CronJob, with its spec as the template. Only `check` receives them.
+        shards: None unless this is a cluster.
+        persistent: Whether the servers keep their data on the volumes when they stop.
+        settings: The live settings. A change of them, or of `users`, is tested on a running server of the same minor
+            version before it is written.
+        start: None if an official image runs with the defaults. If it changes, or no running server can test the
+            live settings, a temporary server tests the image and all settings.
+        dry_run_placement: The scheduling fields of that server's Pod. A change causes no dry run.
+        client_secret: The applications' password.
+        sentinel_image: The image of the instance's own Sentinels, if a temporary server must test it, with
+            `sentinel_placement`. The property `sentinel_start` has both.
         sentinel_storage: The volumes of the instance's own Sentinels, or None if it has no Sentinels of its own.
         credentials_until_downtime: The credentials that the running servers accept, if the update has a downtime.
         lost: Whether a refresh has found the instance lost, and so removed its objects from the state. Only the outputs
@@ -114,33 +135,26 @@ class PreflightInputs(InstanceRef):
     objects: tuple[ObjectRef, ...] = ()
     pod_templates: tuple[PodTemplate, ...] = ()
     job_templates: tuple[PodTemplate, ...] = ()
-    workload_revision: str = ""
-    version: str = ""
     shards: int | None = None
     slots: Mapping[str, str] | None = None
     replicas: int = 0
-    may_add_replica: bool = False
     paused: bool = False
     storage: Storage = NO_STORAGE
     persistent: bool | None = None
     settings: Mapping[str, str] = field(default_factory=dict[str, str])
     start: StartInputs | None = None
     dry_run_placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    users: tuple[UserSpec, ...] = ()
     client_secret: SecretReference | None = None
     connection_secrets: tuple[ConnectionSecretSpec, ...] = ()
     tls: TlsInputs | None = None
     cluster_domain: str | None = None
-    access: ExternalAccess | None = None
     source: SourceConfig | None = None
     has_bootstrap: bool = False
     sentinels: SentinelConfig | None = None
     sentinel_storage: Storage | None = None
     sentinel_image: str = ""
     sentinel_placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    allow_data_loss: bool = False
     allow_downtime: bool = False
-    timeout_s: float = 600.0
     credentials_until_downtime: SecretReference | None = None
     mutations: Mapping[str, Any] = field(default_factory=dict[str, Any])
     lost: bool | None = None
@@ -191,6 +205,21 @@ class PreflightInputs(InstanceRef):
         """The kind of the servers' workloads."""
         return WorkloadKind.DEPLOYMENT if self.names_of(WorkloadKind.DEPLOYMENT) else WorkloadKind.STATEFULSET
 
+    @property
+    def desired(self) -> AssignmentInputs:
+        """The inputs of the assignment, as far as the plan of an update depends on them."""
+        template = dict(self.pod_templates[0].template) if self.pod_templates else {}
+        return AssignmentInputs(
+            **{shared.name: getattr(self, shared.name) for shared in fields(InstanceInputs)},
+            shards=self.shards or 1,
+            replicas=self.replicas,
+            cluster_domain=self.cluster_domain,
+            persistent=bool(self.persistent),
+            volumes=self.storage,
+            size=size_of(server_container(template)),
+            replication=ReplicationSection(source=self.source) if self.is_replication_group else None,
+        )
+
     def names_of(self, kind: str) -> set[str]:
         """Return the names of the instance's objects of one kind."""
         return {item.name for item in self.objects if item.kind == kind}
@@ -202,37 +231,40 @@ class PreflightInputs(InstanceRef):
 
 def parse_preflight(props: Props) -> PreflightInputs:
     """Parse the inputs or outputs of `Preflight`, of this or an earlier release. Raises DecodeError."""
-    unknown = frozenset(key for key, value in props.items() if is_unknown(value))
-    known = {key: value for key, value in props.items() if value is not None and key not in unknown}
-    ref = instance_ref_of(known)
+    known = known_props(props)
     sentinel_start = known.get("sentinel_start", {})
-    # `decode` cannot convert these, because they have another shape in Pulumi's state, or contain any JSON value.
-    converted: dict[str, Any] = {
-        "unknown": unknown,
-        "objects": tuple(ObjectRef(o["apiVersion"], o["kind"], o["name"]) for o in props.get("objects") or ()),
-        "pod_templates": _templates(known.get("pod_templates")),
-        "job_templates": _templates(known.get("job_templates")),
-        "storage": storage_from(known.get("storage")),
-        "dry_run_placement": _with_integers(known.get("dry_run_placement")),
-        "sentinels": parse_sentinel_config(known.get("sentinels"), ref.namespace),
-        "sentinel_storage": storage_from(known["sentinel_storage"]) if "sentinel_storage" in known else None,
-        "sentinel_image": sentinel_start.get("image", ""),
-        "sentinel_placement": _with_integers(sentinel_start.get("placement")),
-        "mutations": known.get("mutations", {}),
-    }
-    return replace(decode(PreflightInputs, known | vars(ref) | dict.fromkeys(converted)), **converted)
+    return decode_props(
+        PreflightInputs,
+        known,
+        unknown=frozenset(key for key, value in props.items() if is_unknown(value)),
+        objects=tuple(ObjectRef(o["apiVersion"], o["kind"], o["name"]) for o in props.get("objects") or ()),
+        pod_templates=_templates(known.get("pod_templates")),
+        job_templates=_templates(known.get("job_templates")),
+        storage=storage_from(known.get("storage")),
+        dry_run_placement=_with_integers(known.get("dry_run_placement")),
+        sentinels=parse_sentinel_config(known.get("sentinels"), instance_ref_of(known).namespace),
+        sentinel_storage=storage_from(known["sentinel_storage"]) if "sentinel_storage" in known else None,
+        sentinel_image=sentinel_start.get("image", ""),
+        sentinel_placement=_with_integers(sentinel_start.get("placement")),
+        mutations=known.get("mutations", {}),
+    )
+
+
+def preflight_keys() -> tuple[str, ...]:
+    """Return the properties that `parse_preflight` reads."""
+    return (*(one.name for one in fields(PreflightInputs)), "sentinel_start")
 
 
 def _templates(text: str | None) -> tuple[PodTemplate, ...]:
     return tuple(PodTemplate(*entry) for entry in json.loads(text or "[]"))
 
 
-def _with_integers(fields: Mapping[str, Any] | None) -> dict[str, Any]:
+def _with_integers(spec: Mapping[str, Any] | None) -> dict[str, Any]:
     """Convert the numbers in Pod spec fields to integers. Pulumi passes floats, which the API server rejects."""
-    return json.loads(json.dumps(fields or {}), parse_float=lambda text: int(float(text)))
+    return json.loads(json.dumps(spec or {}), parse_float=lambda text: int(float(text)))
 
 
-@dataclass(eq=False)
+@dataclass(frozen=True, eq=False)
 class Change:
     """One call of a provider: the previous and the desired inputs, and what exists. Reads raise KubeError.
 

@@ -20,17 +20,17 @@ from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.api.snapshot import prefetching
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
-from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
 from valkeyctl.kube.records.lockout import parse_lockout
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.auth.secret_distribution import describe_drift
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
-from valkeyctl.operations.move.plan import find_vacancy
+from valkeyctl.operations.observe.instance import observe_pods
+from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT
+from valkeyctl.operations.observe.surge import read_surge
 from valkeyctl.operations.pods.prefetch import observation_reads
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.release import release_after_update
-from valkeyctl.operations.rollout.interim import with_remaining_replicas
 from valkeyctl.operations.scale_in.replicas import departing_members
 from valkeyctl.operations.session import dialer_of, kube_client, read_published_state, reading_once
 from valkeyctl.operations.topology.external import with_external_addresses
@@ -66,6 +66,15 @@ def read_drift_with_timeout(topology: Topology, query: DriftQuery) -> Observatio
         (None,), lambda _: _compare(topology, query), max_parallel=1, timeout_s=BRIEF_TIMEOUT_S, on_timeout=timed_out
     )
     return results[None]
+
+
+@reading_once()
+def may_be_transformed(desired: AssignmentInputs, query: DriftQuery) -> bool:
+    """Return whether a Pod template may change although its revision does not. Queries no server."""
+    with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+        discovery = MemberDiscovery(kube_client(desired.ref), desired.namespace, desired.instance)
+        return bool(query.pending.transformed(discovery)) or query.pending.has_unknown_template(discovery)
+    return False
 
 
 @reading_once()
@@ -127,24 +136,15 @@ def _is_published(desired: AssignmentInputs, api: Api, *, formed: bool) -> bool:
 def _compare_running(topology: Topology, status: InstanceStatus | None, query: DriftQuery) -> Observation:
     """Compare an instance that is not paused. Pulumi does not notice temporary Pods (ADR 32)."""
     desired = topology.desired
-    current = with_remaining_replicas(desired, kube_client(desired.ref), status)
-    if current.temporary_members:
-        observation = replace(topology, desired=current).compare(status, query)
-        return replace(observation, up_to_date=False, rollout=(*observation.rollout, "remove the temporary replicas"))
-    observation = topology.compare(status, query)
+    api = kube_client(desired.ref)
+    discovery = MemberDiscovery(api, desired.namespace, desired.instance, desired.port)
+    surge = read_surge(api, desired.ref, desired.replicas, status)
+    pods = observe_pods(desired, discovery, query.pending, surge=surge, formed=query.formed)
+    observation = topology.compare(status, query, pods)
+    if not observation.plan.replaced and query.pending.has_unknown_template(discovery):
+        observation = replace(observation, up_to_date=False, rollout=(*observation.rollout, UNKNOWN_ROLLOUT))
     has_surplus = departing_members(desired.ref, desired.replicas)
-    return replace(observation, up_to_date=False) if has_surplus else _with_move(observation, desired, status)
-
-
-def _with_move(observation: Observation, desired: AssignmentInputs, status: InstanceStatus | None) -> Observation:
-    """Add the move of replicas that would restore fault tolerance, if there is one."""
-    if not any(condition.status is Status.FALSE for condition in observation.tolerance):
-        return observation
-    discovery = MemberDiscovery(kube_client(desired.ref), desired.namespace, desired.instance)
-    vacancy = find_vacancy(desired, discovery, status, read_pod_states(discovery, desired.members))
-    if vacancy is None or (move := vacancy.plan(observation)) is None:
-        return observation
-    return replace(observation, up_to_date=False, rollout=vacancy.preview(move))
+    return replace(observation, up_to_date=False) if has_surplus else observation
 
 
 def _compare_paused(topology: Topology, api: Api) -> Observation:

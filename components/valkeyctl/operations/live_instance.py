@@ -18,13 +18,12 @@ from valkeyctl.dataplane.view import NodeView, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
-from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers
+from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, SentinelConfig
 from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary, replication_spec
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
-from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of
+from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.session import REPLY_TIMEOUT_S, dialer_of, kube_client, read_published_state
-from valkeyctl.operations.teardown import recorded_sentinels
 
 
 @dataclass(frozen=True)
@@ -145,3 +144,9 @@ def find_group(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveGroup | None:
         sentinels=previous_sentinel_access_of(config, members, api, ref.transport, dialer.credentials),
         uses_lease=bool(recorded.automatic_failover_s),
     )
+
+
+def recorded_sentinels(status: InstanceStatus | None, ref: InstanceRef) -> SentinelConfig | None:
+    """Return the Sentinels that monitor the instance according to its status. Raises UntrustedStatusError."""
+    spec = status.desired if status else None
+    return trusted_sentinel_config(spec.monitored_by if spec else None, ref.namespace, ref.instance)

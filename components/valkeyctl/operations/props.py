@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from enum import Enum
-from typing import Any
+from typing import Any, TypeVar
 
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, ExternalAddress, Migration
@@ -26,6 +26,7 @@ from valkeyctl.kube.records.serialization import decode, json_key
 from valkeyctl.kube.records.storage import Storage
 
 Props = Mapping[str, Any]
+RecordT = TypeVar("RecordT", bound="InstanceRef")
 
 #: How long a write is retried while the API server does not respond.
 WRITE_RETRY_S = 10.0
@@ -92,6 +93,21 @@ def instance_ref_of(props: Props) -> InstanceRef:
         credentials=props.get("credentials"),
         added_metadata=None if is_unknown(added_metadata) else added_metadata,
     )
+
+
+def known_props(props: Props) -> dict[str, Any]:
+    """Return the properties that are neither None nor unknown."""
+    return {key: value for key, value in props.items() if value is not None and not is_unknown(value)}
+
+
+def decode_props(kind: type[RecordT], props: Props, **converted: Any) -> RecordT:
+    """Decode a resource's properties into the fields of the same names. Raises DecodeError.
+
+    A property that is missing or unknown has its default. `converted` has the values of the fields that have another
+    shape in Pulumi's state.
+    """
+    known = known_props(props)
+    return replace(decode(kind, known | vars(instance_ref_of(known)) | dict.fromkeys(converted)), **converted)
 
 
 class ExtraCopyMode(Enum):
@@ -201,34 +217,51 @@ class BootstrapSpec:
 
 
 @dataclass(frozen=True, kw_only=True)
-class AssignmentInputs(DesiredState):
-    """The desired state, with the inputs that only `pulumi up` uses. The fields added here are never published.
-
-    Each field is an input of the dynamic resource, and so is each field of the two sections. See `input_keys`.
+class InstanceInputs(InstanceRef):
+    """The inputs that both `Preflight` and the assignment receive, and that the agents do not.
 
     Attributes:
         timeout_s: The seconds for which an update of the instance may make no progress (ADR 0003). Pulumi's
             custom timeouts do not reach a dynamic provider.
         allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
             primary although a missing member may have newer data.
+        users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
+        workload_revision: Any string that changes when the Pod templates do.
+        may_add_replica: Whether the only member of a shard gets a temporary replica before its Pod is replaced.
+        extra_copy: Whether a rollout adds a third member to a shard whose data is only in memory.
+        version: The Valkey version according to the image, or "" if it is unknown.
+        access: The Services for outside clients, from which an update reads `external`.
+    """
+
+    timeout_s: float = 600.0
+    allow_data_loss: bool = False
+    users: tuple[UserSpec, ...] = ()
+    workload_revision: str = ""
+    may_add_replica: bool = False
+    extra_copy: ExtraCopyMode = ExtraCopyMode.DISABLED
+    version: str = ""
+    access: ExternalAccess | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class AssignmentInputs(DesiredState, InstanceInputs):
+    """The desired state, with the inputs that only `pulumi up` uses. The fields added here are never published.
+
+    Each field is an input of the dynamic resource, and so is each field of the two sections. See `input_keys`.
+
+    Attributes:
         settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
         memory_limit: The memory limit of a server in bytes, or None.
         size: The CPU and memory of a server, under `requests` and `limits`.
         modules: The paths of the modules that every server must have loaded.
-        users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
         rotate: The value of `auth.rotate`. A new one causes an update, which writes the connection Secrets.
-        workload_revision: Any string that changes when the Pod templates do.
-        volumes: The members' volumes, or None in the state of release 0.1.
-        may_add_replica: Whether the only member of a shard gets a temporary replica before its Pod is replaced.
-        extra_copy: Whether a rollout adds a third member to a shard whose data is only in memory.
+        volumes: The members' volumes, or None to leave them as they are.
         code_version: The value of `CODE_ANNOTATION` in a cluster's Pod templates.
-        version: The Valkey version according to the image, or "" if it is unknown.
         migration: A cluster's slot migration settings.
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time, or None for the default.
         switchover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
         promotion_token: The value of `standby.promotionToken`, or "".
-        access: The Services for outside clients, from which an update reads `external`.
         bootstrap: The data with which to fill the instance once.
         bootstrapped: The origin of the complete bootstrap according to Pulumi's state, or "".
         restore_tokens: The tokens of the finished restores in place according to Pulumi's state.
@@ -242,29 +275,18 @@ class AssignmentInputs(DesiredState):
     """
 
     namespace: str = ""
-    context: str | None = None
-    kubeconfig: str | None = field(default=None, repr=False)
-    transport: str = "portForward"
-    timeout_s: float = 600.0
-    allow_data_loss: bool = False
     settings: Mapping[str, Mapping[str, str]] | None = None
     memory_limit: int | None = None
     size: Size = field(default_factory=dict[str, Mapping[str, str]])
     modules: Sequence[str] = ()
-    users: tuple[UserSpec, ...] = ()
     rotate: str = ""
-    workload_revision: str = ""
     volumes: Storage | None = None
-    may_add_replica: bool = False
-    extra_copy: ExtraCopyMode = ExtraCopyMode.DISABLED
     code_version: str = ""
-    version: str = ""
     migration: Migration = field(default_factory=Migration)
     prefer_ordinal_zero: bool = False
     parallel_shards: int | None = None
     switchover: SwitchoverSpec | None = None
     promotion_token: str = ""
-    access: ExternalAccess | None = None
     bootstrap: BootstrapSpec | None = None
     bootstrapped: str = field(default="", metadata=COMPUTED)
     restore_tokens: tuple[str, ...] = field(default=(), metadata=COMPUTED)
@@ -299,6 +321,23 @@ class AssignmentInputs(DesiredState):
         )
 
 
+@dataclass(frozen=True, kw_only=True)
+class SentinelInputs(InstanceRef):
+    """The inputs of `SentinelMonitor`: the desired state of the Sentinel Pods. See also `AssignmentInputs`.
+
+    Attributes:
+        set_name: The name of the StatefulSet, whose update strategy must be `OnDelete`.
+        paused: Whether the set is scaled to zero, in which case nothing is awaited.
+    """
+
+    set_name: str
+    replicas: int
+    timeout_s: float = 600.0
+    workload_revision: str = ""
+    paused: bool = False
+    volumes: Storage | None = None
+
+
 def input_keys() -> tuple[str, ...]:
     """Return the inputs of `SlotAssignment` and `PrimaryAssignment`. A change of any of them requires an update."""
     records = (AssignmentInputs, ClusterSection, ReplicationSection)
@@ -319,7 +358,7 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
     else:
         sentinel = {"namespace": namespace, **inputs["sentinel"]} if inputs.get("sentinel") else None
         section = {"replication": {**inputs, "sentinel": sentinel}}
-    decoded = decode(AssignmentInputs, {**inputs, **section})
+    decoded = decode_props(AssignmentInputs, {**inputs, **section})
     previous_bootstrap: Props = olds.get("bootstrap") or {}
     previous_switchover = None if olds.get("paused") else _parse_switchover(olds)
     return replace(

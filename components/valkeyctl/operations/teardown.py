@@ -31,7 +31,8 @@ from valkeyctl.kube.records.status import (
 )
 from valkeyctl.kube.records.storage import storage_from
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
+from valkeyctl.kube.sentinels import previous_sentinel_access_of
+from valkeyctl.operations.live_instance import recorded_sentinels
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pods.deleted_claims import read_deleted_claims, retain_volumes
 from valkeyctl.operations.pods.watch import pods_left_after
@@ -116,12 +117,6 @@ def wait_for_pods_to_stop(ref: InstanceRef, engine: Engine, *, timeout_s: float 
 
 class SentinelRemoveFailedError(ValkeyctlError):
     """`SENTINEL REMOVE` did not reach a Sentinel, which could therefore still fail the replication group over."""
-
-
-def recorded_sentinels(status: InstanceStatus | None, ref: InstanceRef) -> SentinelConfig | None:
-    """Return the Sentinels that monitor the instance according to its status. Raises UntrustedStatusError."""
-    spec = status.desired if status else None
-    return trusted_sentinel_config(spec.monitored_by if spec else None, ref.namespace, ref.instance)
 
 
 def leave_shared_sentinels(config: SentinelConfig | None, desired: AssignmentInputs, api: Api) -> None:

@@ -37,10 +37,8 @@ from valkeyctl.kube.records.status import (
 )
 from valkeyctl.operations.auth import secret_distribution
 from valkeyctl.operations.backup.commands import Backups, describe_contents
-from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config.verify import verify_config, verify_modules
 from valkeyctl.operations.data_loss import await_loss_reports, forget_removed_shards, report_new_losses
-from valkeyctl.operations.move.execute import allow_next_move
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods.agents import replace_rejected_tokens
@@ -48,19 +46,12 @@ from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.watch import await_pods_gone, wait_for_sidecars
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
-from valkeyctl.operations.rollout.interim import (
+from valkeyctl.operations.publication import publish, record_new_warnings, report_failure
+from valkeyctl.operations.rollout.surge import (
     clean_up_temporary_replicas,
 )
 from valkeyctl.operations.session import API_RETRY_S, hold_update_lease, kube_client
-from valkeyctl.operations.stages import (
-    begin_stage,
-    pass_through_interim_spec,
-    publish,
-    record_new_warnings,
-    report_failure,
-    roll_out,
-    try_new_release,
-)
+from valkeyctl.operations.stages import StageRunner
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
 from valkeyctl.operations.updater import AnyUpdater, Topology, UpdateContext, health_outputs
 
@@ -118,9 +109,8 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         else:
             if formed_before and (replaced := replace_rejected_tokens(discovery, context)):
                 engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
-            # This can change the Pod templates, which decide between a resize, a temporary replica and an extra copy.
+            # This can change the Pod templates, on which the plan depends.
             prune_stale_managed_fields(api, ref.namespace, discovery.workloads())
-            pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
         write_finished(api, ref.namespace, ref.instance)
         # Only now have the members stopped redirecting clients to these ports.
@@ -137,14 +127,14 @@ def _has_finished(status: InstanceStatus | None) -> bool:
 
 
 def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
-    updater = topology.start_update(context)
     reporter = context.reporter
     engine = context.engine
-    session = updater.session
-    bootstrap = BootstrapPhase(topology.desired, context)
-    begin_stage(updater, context)
+    runner = StageRunner(topology, context)
     try:
-        release = roll_out(updater, bootstrap, context)
+        runner.run()
+        updater = runner.active.updater
+        bootstrap = runner.active.bootstrap
+        session = updater.session
         if context.formed and topology.desired.replicas < EXTRA_ORDINAL:
             clean_up_temporary_replicas(topology.desired, session.discovery, context)
         for warning in verify_config(session, reporter.deadline, updater, locked=bootstrap.is_locked):
@@ -153,7 +143,8 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         wait_for_sidecars(updater.watch, session.members, reporter.deadline, context)
         if not updater.is_fenced:
             _await_ready_pod(updater, context)
-        try_new_release(release, updater, context)
+        if runner.active.try_new_release():
+            updater.reconcile()
         context.check_interrupted()
         release = publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
         secret_distribution.write(topology.desired, context.api, engine)
@@ -167,7 +158,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         await_loss_reports(session, context)
         context.check_interrupted()  # Only the holder of the Lease may record success.
     except ValkeyctlError as error:
-        raise report_failure(error, updater, reporter) from error
+        raise report_failure(error, runner.active.updater, reporter) from error
     for condition in result.health.conditions:
         if condition.type == PERSISTENCE_HEALTHY and condition.status is Status.FALSE:
             engine.warn(condition.message)
@@ -178,16 +169,14 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
 
 
 def _with_tolerance(health: Health, updater: AnyUpdater, context: UpdateContext) -> Health:
-    """Add the condition `FaultTolerant`, and warn of a risk that is new or has outlasted a move."""
+    """Add the condition `FaultTolerant`, and warn of a new risk."""
     session = updater.session
     previous = context.previous or InstanceStatus("")
     check = ToleranceCheck(context.api, session.ref.namespace, session.desired)
     pods = updater.watch.read_pods(session.members)
     tolerance = check.conditions(health.phase, health.primaries, pods)
-    if any(condition.status is Status.TRUE for condition in tolerance):
-        allow_next_move(context.api, pods)
     is_new = tolerance != tolerance_in(previous.conditions)
-    if (is_new or any(pod.move for pod in pods)) and (risk := tolerance_warning(tolerance)):
+    if is_new and (risk := tolerance_warning(tolerance)):
         context.warn(risk)
     return replace(health, conditions=(*health.conditions, *tolerance))
 

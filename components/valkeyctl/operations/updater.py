@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic
+from typing import Any, Generic, Self
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.connection.reuse import ReusingDialer
@@ -19,14 +19,17 @@ from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.operations.observe.instance import ObservedPods
+from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.output.progress import Health, ProgressReporter, PulumiOperation
+from valkeyctl.operations.plan.model import PendingMigration, Shape, UpdatePlan
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.watch import PodWatch
 from valkeyctl.operations.pods.zones import set_server_zones
 from valkeyctl.operations.props import AssignmentInputs, Props
 from valkeyctl.operations.rollout.evict import PodReplacer
+from valkeyctl.operations.rollout.model import Pods
 from valkeyctl.operations.session import REPLY_TIMEOUT_S, Session, SpecT
 
 
@@ -36,7 +39,7 @@ class DriftQuery:
 
     Attributes:
         formed: Whether the instance has ever been Ready.
-        revision: The revision of the desired Pod template.
+        pending: The writes that Pulumi makes before the update.
         moving: The slots that change shard between the old and new layouts. Unless it is None, the data that remains to
             migrate is measured too.
         timeout_s: Seconds to wait for a member's reply, in each of at most two attempts.
@@ -44,7 +47,7 @@ class DriftQuery:
     """
 
     formed: bool = False
-    revision: str = ""
+    pending: PendingWrites = field(default_factory=PendingWrites)
     moving: SlotSet | None = None
     timeout_s: float = REPLY_TIMEOUT_S
     spec_changed: bool = False
@@ -58,13 +61,11 @@ class MigrationEstimate:
         size: The size of the slots that must migrate, or None if it was not measured.
         migrated: The planned slots that have already migrated.
         capacity_problem: The warning or refusal for slots that do not fit into their target shards, or "".
-        after_rollout: Whether the migration waits until all Pods are replaced.
     """
 
     size: SlotSizes | None = None
     migrated: SlotSet = EMPTY
     capacity_problem: str = ""
-    after_rollout: bool = False
 
 
 @dataclass(frozen=True)
@@ -76,7 +77,8 @@ class Observation:
         todo: Descriptions of the first steps that an update would take.
         published: Whether the agents have the current desired state.
         problem: Why the instance could not be observed, or "".
-        resize: The preview lines about the Pods that differ from the spec only in size.
+        plan: The stages of an update.
+        resize: The preview lines about resizes in place.
         rollout: Descriptions of the Pod replacements and switchovers that an update would perform, in order.
         data_loss: The data loss that blocks an update unless `allowDataLoss` is set.
         promotion: The preview lines that even a changed spec does not hide, for steps that promote or may lose data.
@@ -88,6 +90,7 @@ class Observation:
     todo: tuple[PlanLine, ...] = ()
     published: bool = False
     problem: str = ""
+    plan: UpdatePlan = field(default_factory=UpdatePlan)
     resize: tuple[str, ...] = ()
     rollout: tuple[str, ...] = ()
     data_loss: Blocked | None = None
@@ -191,7 +194,7 @@ class UpdateResult:
 
 
 class Updater(Operation, ABC, Generic[SpecT]):
-    """The topology-specific steps of one update, in the order in which `operations.update` calls them.
+    """The topology-specific steps of an update under one spec, in the order in which the stages call them.
 
     Methods raise BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`, unless stated
     otherwise.
@@ -212,18 +215,28 @@ class Updater(Operation, ABC, Generic[SpecT]):
         self._desired = session.desired
         self._pods = PodReplacer(self.session, self, context.reporter, self.watch.start_deadline)
 
-    def observe_pods(self) -> Sequence[PodState]:
-        """Return the state of the members' Pods, once their controller has observed the latest templates."""
+    def wait_for_controller(self) -> None:
+        """Wait until the workloads' controller has observed the latest templates, which shows the outdated Pods."""
         self._pods.wait_for_controller()
-        return self._pods.pods
+
+    def pending_migration(self, pods: Pods) -> PendingMigration:  # noqa: ARG002 - only a cluster has slots
+        """Return whether slots must migrate, and whether they can before `pods` are replaced. Read-only."""
+        return PendingMigration.NONE
 
     @abstractmethod
     def prepare(self) -> None:
         """Do what must precede the new spec in the status and at the agents. A failure leaves the old spec in both."""
 
+    def replace_pods(self) -> None:
+        """Replace the outdated Pods, and wait until every member is in sync. No slot migrates."""
+        self.reconcile()
+
+    def migrate_slots(self) -> None:
+        """Migrate the slots of `pending_migration`. Also raises MigrationRefusedError."""
+
     @abstractmethod
     def reconcile(self) -> None:
-        """Reconcile the servers, replace the outdated Pods and place the primaries."""
+        """Repair whatever differs from the spec, including an outdated Pod, and place the primaries."""
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:
         """Publish the members' zones to clients. `zones` is the result of `record_zones`."""
@@ -262,8 +275,12 @@ class Topology(ABC):
 
     desired: AssignmentInputs
 
+    def with_shape(self, shape: Shape) -> Self:
+        """Return the topology with the spec under which a stage runs."""
+        return replace(self, desired=shape.of(self.desired))
+
     @abstractmethod
-    def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
+    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
         """Query every member once, and compare the result with the desired state. Read-only.
 
         Raises a ValkeyctlError if a Kubernetes request fails.

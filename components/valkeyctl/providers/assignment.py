@@ -13,7 +13,7 @@ Kubernetes only starts the servers. These resources give them their roles and sl
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, ClassVar
@@ -21,11 +21,11 @@ from typing import Any, ClassVar
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.dataplane.cluster.slots.layout import EMPTY
 from valkeyctl.operations.assignment import layout, preview
+from valkeyctl.operations.assignment.change import SpecChange
 from valkeyctl.operations.assignment.state import is_formed, is_ready, refuse_newer_state
-from valkeyctl.operations.drift import read_drift, read_drift_with_timeout
-from valkeyctl.operations.output.preview import has_more_memory
+from valkeyctl.operations.drift import may_be_transformed, read_drift, read_drift_with_timeout
+from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites
 from valkeyctl.operations.props import (
     CONNECTION_KEYS,
     changed,
@@ -40,10 +40,10 @@ from valkeyctl.operations.topology.cluster import ClusterTopology
 from valkeyctl.operations.topology.replication import ReplicationTopology
 from valkeyctl.operations.update import update
 from valkeyctl.operations.updater import DriftQuery, Observation, Topology
-from valkeyctl.providers.assignment_args import PrimaryAssignmentArgs, SlotAssignmentArgs
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Connection, Props, Provider, ResourceArgs, resource_props, with_secret_outputs
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request
+from valkeyctl.providers.templates import Workload, take_templates, templates_input
 
 #: Outputs that keep their previous value if an update does not report one.
 _RETAINED_OUTPUTS = ("server_version", "primary", "bootstrapped", "restore_tokens")
@@ -60,11 +60,16 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     server_version: pulumi.Output[str]
 
     def __init__(
-        self, name: str, connection: Connection, args: SlotAssignmentArgs, opts: pulumi.ResourceOptions
+        self,
+        name: str,
+        connection: Connection,
+        args: ResourceArgs,
+        workloads: Mapping[str, Workload],
+        opts: pulumi.ResourceOptions,
     ) -> None:
         # Pulumi sets an output attribute only if a property has its name.
         outputs = dict.fromkeys(SlotAssignment.__annotations__)
-        props = connection.props() | args.props() | outputs
+        props = resource_props(connection, args, input_keys()) | templates_input(workloads) | outputs
         super().__init__(SlotAssignmentProvider(), name, props, with_secret_outputs(opts))
 
 
@@ -83,11 +88,16 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
     server_version: pulumi.Output[str]
 
     def __init__(
-        self, name: str, connection: Connection, args: PrimaryAssignmentArgs, opts: pulumi.ResourceOptions
+        self,
+        name: str,
+        connection: Connection,
+        args: ResourceArgs,
+        workloads: Mapping[str, Workload],
+        opts: pulumi.ResourceOptions,
     ) -> None:
         # Pulumi sets an output attribute only if a property has its name.
         outputs = dict.fromkeys(PrimaryAssignment.__annotations__)
-        props = connection.props() | args.props() | outputs
+        props = resource_props(connection, args, input_keys()) | templates_input(workloads) | outputs
         super().__init__(PrimaryAssignmentProvider(), name, props, with_secret_outputs(opts))
 
 
@@ -110,6 +120,8 @@ class AssignmentProvider(Provider):
             refuse_newer_state(olds)
         replaces = changed(olds, news, self.replace_keys)
         has_unknown_inputs = is_unknown([news.get(key) for key in input_keys()])
+        if has_unknown_inputs and not replaces:
+            request.engine.log_planned(UNKNOWN_ROLLOUT)
         if replaces or has_unknown_inputs:
             changes = True
         elif request.in_refresh:
@@ -129,7 +141,9 @@ class AssignmentProvider(Provider):
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
         """Return the observed state. If no server responds, keep the resource with the phase Unreachable."""
-        observed = read_drift(self.topology(props, props), _drift_query(props, props), was_ready=is_ready(props))
+        topology = self.topology(props, props)
+        query = DriftQuery(formed=is_formed(props), pending=PendingWrites(topology.desired.workload_revision))
+        observed = read_drift(topology, query, was_ready=is_ready(props))
         request.run.refreshed[request.key] = observed
         return dynamic.ReadResult(id_, {**props, **observed.outputs})
 
@@ -147,56 +161,60 @@ class AssignmentProvider(Provider):
         observed = request.run.refreshed.get(request.key)
         if observed is None or changed(olds, news, input_keys()):
             return True
-        preview.log_steps(olds, news, observed, request.engine)
+        preview.log_steps(SpecChange.of(olds, news), observed, request.engine)
         return observed.needs_update(olds)
 
     def _preview_update(self, olds: Props, news: Props, request: Request) -> bool:
         """Log what an update would do, and return whether one is needed."""
         engine = request.engine
         preview.log_unchanged_bootstrap(olds, news, engine)
-        if request.run.has_downtime.get(news["owner"]):
+        change = SpecChange.of(olds, news)
+        new = change.new
+        if request.run.has_downtime.get(new.owner):
             return True
-        preview.log_changed_inputs(olds, news, engine)
+        preview.log_changed_inputs(change, engine)
 
-        spec_changed = bool(changed(olds, news, input_keys()))
+        topology = self.topology(olds, news)
+        pending = PendingWrites(
+            new.workload_revision,
+            request.run.templates.get(request.key, {}),
+            request.run.outdated_claims.get(new.owner, ()),
+        )
+        query = DriftQuery(is_formed(olds), pending, moving=change.moving, spec_changed=bool(change.keys))
         with ThreadPoolExecutor(max_workers=1) as pool:
-            agents = pool.submit(preview.query_agents, olds, news)
-            if spec_changed:
-                observed = self._observe_before_change(olds, news, request)
+            agents = pool.submit(preview.query_agents, new, formed=query.formed)
+            if change.keys:
+                observed = self._observe_before_change(topology, change, query, request)
             else:
                 # Equal inputs do not imply an unchanged instance.
-                query = replace(_drift_query(olds, news), moving=EMPTY)
-                observed = read_drift(self.topology(olds, news), query, was_ready=is_ready(olds))
+                observed = read_drift(topology, query, was_ready=is_ready(olds))
         preview.log_agents(olds, agents.result(), engine)
         has_rejected_tokens = bool(agents.result().rejected)
         if observed is None:
             return True
-        preview.log_steps(olds, news, observed, engine)
-        preview.warn_of_risks(olds, news, observed, engine)
-        return spec_changed or has_rejected_tokens or observed.needs_update(olds)
+        preview.log_stages(observed.plan, engine)
+        preview.log_steps(change, observed, engine)
+        preview.warn_of_risks(change, observed, engine)
+        return bool(change.keys) or has_rejected_tokens or observed.needs_update(olds)
 
-    def _observe_before_change(self, olds: Props, news: Props, request: Request) -> Observation | None:
+    def _observe_before_change(
+        self, topology: Topology, change: SpecChange, query: DriftQuery, request: Request
+    ) -> Observation | None:
         """Compare the instance with a changed spec. Return None if the inputs show all steps of the update."""
-        query = replace(_drift_query(olds, news), moving=layout.moving_slots(olds, news), spec_changed=True)
-        if news.get("allow_data_loss") or changed(olds, news, self.rollout_keys):
-            return read_drift(self.topology(olds, news), query)
+        if change.new.allow_data_loss or change.keys.intersection(self.rollout_keys):
+            return read_drift(topology, query)
 
         # Any update also repairs drift, which may evict or promote a member.
         refreshed = request.run.refreshed.get(request.key)
         is_up_to_date = refreshed is not None and refreshed.up_to_date
-        is_paused = olds.get("paused") or news.get("paused")
-        may_need_repair = not is_up_to_date and not is_paused
+        may_need_repair = not change.involves_pause and (not is_up_to_date or may_be_transformed(change.new, query))
         if not (query.moving or may_need_repair):
             return None
-        observed = read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
+        observed = read_drift_with_timeout(topology, query)
         if observed.problem and refreshed is not None:
             # A lost Kubernetes node causes that timeout, and the refresh has found the Pods to replace.
-            return replace(observed, rollout=refreshed.rollout)
+            return replace(observed, plan=refreshed.plan, rollout=refreshed.rollout)
         return observed
-
-
-def _drift_query(olds: Props, news: Props) -> DriftQuery:
-    return DriftQuery(formed=is_formed(olds), revision=str(news.get("workload_revision") or ""))
 
 
 class SlotAssignmentProvider(AssignmentProvider):
@@ -213,16 +231,13 @@ class SlotAssignmentProvider(AssignmentProvider):
 
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired cluster, with what has changed since it was last Ready."""
-        desired = replace(
-            parse_inputs(layout.as_planned(news), olds),
-            layout_changed=bool(layout.moving_slots(olds, news)),
-            maxmemory_raised=has_more_memory(olds, news),
-        )
+        change = SpecChange.of(olds, news)
+        desired = replace(change.new, layout_changed=bool(change.moving), maxmemory_raised=change.raises_maxmemory)
         return ClusterTopology(desired)
 
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Add the planned slot layout to the inputs, so that the preview shows it."""
-        inputs = layout.with_planned_layout(olds, news)
+        inputs = layout.with_planned_layout(olds, take_templates(news, request))
         preview.warn_of_lost_data(olds, inputs, request.engine)
         preview.log_changed_bootstrap(olds, inputs, request.engine)
         return inputs
@@ -250,7 +265,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
         preview.warn_of_lost_data(olds, news, request.engine)
         preview.log_changed_bootstrap(olds, news, request.engine)
         preview.log_source(olds, news, request.engine)
-        return news
+        return take_templates(news, request)
 
 
 class ShardGuardProvider(Provider):

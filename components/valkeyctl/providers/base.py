@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, ClassVar
@@ -58,6 +59,16 @@ def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceO
 
 
 Props = dict[str, Any]
+#: The inputs of a resource, by the field of its record in `operations`. A nested record has the form of `encode`.
+#: Each name is in Pulumi's state, so it is permanent. None selects the field's default.
+ResourceArgs = Mapping[str, Any]
+
+
+def resource_props(connection: Connection, args: ResourceArgs, keys: Collection[str]) -> Props:
+    """Return the inputs of a resource. Raises TypeError for one that is not in `keys`, and so would be ignored."""
+    if unexpected := sorted(args.keys() - keys):
+        raise TypeError(f"no field decodes the input {unexpected[0]}")
+    return {**connection.props(), **args}
 
 
 class Provider(dynamic.ResourceProvider):

@@ -6,25 +6,23 @@ import asyncio
 import json
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar
 
 import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.pods.mutations import with_mutations
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
-from valkeyctl.operations.change import Change, parse_preflight
+from valkeyctl.operations.change import Change, parse_preflight, preflight_keys
 from valkeyctl.operations.cleanup import delete_leftovers
+from valkeyctl.operations.observe.surge import has_extra_copy
 from valkeyctl.operations.preflight import chain
 from valkeyctl.operations.preflight.lost import is_lost
 from valkeyctl.operations.preflight.preview import preview
 from valkeyctl.operations.preparation.sequence import prepare_creation, prepare_update
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
-from valkeyctl.operations.rollout.interim import has_extra_copy
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Connection, Props, Provider, ResourceArgs, resource_props, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 from valkeyctl.providers.run import Request
 
@@ -74,11 +72,13 @@ class PreflightProvider(Provider):
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
         change = _change(olds, news, request)
-        observed = chain.check(change)
-        if observed is None:
+        findings = chain.check(change)
+        if findings is None:
             observed = {key: olds[key] for key in _OBSERVED_KEYS if key in olds}
         else:
-            request.run.has_downtime[change.new.owner] = change.new.credentials_until_downtime is not None
+            observed = findings.inputs
+            request.run.has_downtime[change.new.owner] = findings.has_downtime
+            request.run.outdated_claims[change.new.owner] = findings.outdated_claims
         inputs = {key: value for key, value in news.items() if key not in ("provider_id", "job_templates")}
         return {**inputs, "former_owners": list(change.new.former_owners), **observed}
 
@@ -131,75 +131,6 @@ def _change(olds: Props, news: Props, request: Request) -> Change:
     return Change.of(olds, news, request.engine, is_in_state=request.run.resources.is_in_state(request.key))
 
 
-@dataclass(frozen=True, kw_only=True)
-class PreflightArgs:
-    """The location, Pods and volumes of an instance, or of a standalone set of Sentinels.
-
-    The fields from `persistent` on are the desired state of the servers, and their defaults stand for none. Only some
-    topologies have those from `architecture` on. See also `AssignmentInputs`.
-
-    Attributes:
-        pod_templates: The fields of a `PodTemplate` for each kind of Pod, which the API server validates in a dry
-            run.
-        job_templates: The same for each CronJob, with its spec as the template. Only `check` receives them.
-        storage: `{"size", "storageClassName", "retain"}` of each Pod's PVC, or None without PVCs.
-        start: `{"image", "settings", "modules"}` with what requires a restart, or None if an official image runs
-            with the defaults. If it changes, or no running server can test the live settings, a temporary server
-            tests the image and all settings.
-        dry_run_placement: Scheduling fields of the Pod of that temporary server. A change causes no dry run.
-        tls: The encoded `TlsInputs`, or None without TLS.
-        persistent: Whether the servers keep their data on the volumes when they stop.
-        settings: The live settings. A change is tested on a running server of the same minor version as `version`,
-            if one responds, before it is written.
-        users: The encoded `UserSpec` records. Changed rules are tested like `settings`.
-        connection_secrets: The encoded `ConnectionSecretSpec` records.
-        replicas: Number of replicas per primary.
-        client_secret: `{"secretName", "key"}` of the applications' password.
-        architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
-            of Sentinels, which skips the checks and steps for servers.
-        source: The `source` input of `PrimaryAssignment`.
-        sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
-        sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
-        sentinel_start: `{"image", "placement"}` of a temporary server that tests the image of the instance's own
-            Sentinels. None if they run the servers' image or an official one.
-    """
-
-    owner: pulumi.Input[str]
-    namespace: pulumi.Input[str]
-    instance: str
-    pod_templates: pulumi.Input[Sequence[tuple[str, str, Mapping[str, Any]]]]
-    job_templates: pulumi.Input[Sequence[tuple[str, str, Mapping[str, Any]]]] = ()
-    storage: pulumi.Input[Mapping[str, Any] | None]
-    start: pulumi.Input[Mapping[str, Any] | None]
-    dry_run_placement: pulumi.Input[Mapping[str, Any] | None]
-    version: pulumi.Input[str | None]
-    tls: pulumi.Input[Mapping[str, Any] | None]
-    cluster_domain: pulumi.Input[str | None]
-    persistent: pulumi.Input[bool] = False
-    settings: pulumi.Input[Mapping[str, str] | None] = None
-    users: pulumi.Input[Sequence[Mapping[str, Any]] | None] = None
-    connection_secrets: pulumi.Input[Sequence[Mapping[str, Any]] | None] = None
-    replicas: pulumi.Input[int] | None = None
-    workload_revision: pulumi.Input[str | None] = None
-    allow_data_loss: pulumi.Input[bool] = False
-    allow_downtime: bool = False
-    port: int = CLIENT_PORT
-    credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None] = None
-    client_secret: pulumi.Input[Mapping[str, str] | None] = None
-    access: pulumi.Input[Mapping[str, Any] | None] = None
-    paused: bool = False
-    has_bootstrap: bool = False
-    may_add_replica: pulumi.Input[bool] = False
-    timeout_s: pulumi.Input[float] | None = None
-    architecture: str | None = None
-    shards: pulumi.Input[int] | None = None
-    slots: pulumi.Input[Mapping[str, str] | None] = None
-    source: pulumi.Input[Mapping[str, Any] | None] = None
-    sentinels: pulumi.Input[Mapping[str, Any] | None] = None
-    sentinel_storage: pulumi.Input[Mapping[str, Any] | bool | None] = None
-    sentinel_start: pulumi.Input[Mapping[str, Any] | None] = None
-
-
 def _as_json(value: object) -> pulumi.Input[str]:
     return value.apply(_as_json) if isinstance(value, pulumi.Output) else json.dumps(value, sort_keys=True)
 
@@ -239,14 +170,15 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         self,
         name: str,
         connection: Connection,
-        args: PreflightArgs,
+        args: ResourceArgs,
         *,
         provider_id: pulumi.Input[str] | None,
         opts: pulumi.ResourceOptions,
     ) -> None:
         """Declare the checks. They start when the block of `collecting_objects` ends.
 
-        `provider_id` is the ID of the program's Kubernetes provider, if `connection` is derived from it.
+        `args` are fields of `PreflightInputs`. `provider_id` is the ID of the program's Kubernetes provider, if
+        `connection` is derived from it.
         """
         self.connection = connection
         self.args = args
@@ -254,12 +186,11 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         # Not an Output, because one unknown name would make the whole list unknown.
         self._all_objects = asyncio.Future[object]()
         props: dict[str, Any] = {
-            **connection.props(),
-            **vars(args),
+            **resource_props(connection, args, preflight_keys()),
             "objects": self._all_objects,
             # As JSON, because Pulumi passes integers as floats. Not compared in `diff`, because only `check` uses it.
-            "pod_templates": _as_json(args.pod_templates),
-            "job_templates": _as_json(args.job_templates),
+            "pod_templates": _as_json(args["pod_templates"]),
+            "job_templates": _as_json(args.get("job_templates", ())),
             "provider_id": provider_id,
             **dict.fromkeys(("larger_claims", *_OBSERVED_KEYS)),
         }
@@ -313,11 +244,11 @@ class InstanceResource(dynamic.Resource):
     """
 
     provider_class: ClassVar[type[Provider]]
-    #: Further fields of `PreflightArgs` that are inputs of the resource.
+    #: Further fields of `PreflightInputs` that are inputs of the resource.
     shared_keys: ClassVar[Sequence[str]] = ()
 
     def __init__(self, name: str, preflight: Preflight, opts: pulumi.ResourceOptions, **inputs: object) -> None:
         """Declare the resource. `inputs` are those that only it has, which its class describes."""
-        shared = {key: getattr(preflight.args, key) for key in ("namespace", "instance", *self.shared_keys)}
+        shared = {key: preflight.args.get(key) for key in ("namespace", "instance", *self.shared_keys)}
         props = preflight.connection.props() | shared | inputs
         super().__init__(self.provider_class(), name, props, with_secret_outputs(opts))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 
+from valkeyctl.kube.pods.volumes import Claim
+from valkeyctl.operations.observe.pending import PlannedTemplates
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.updater import Observation
 from valkeyctl.providers.pulumi_compat import (
@@ -27,6 +29,8 @@ class Run:
     Attributes:
         has_downtime: Whether `Preflight` has planned a downtime, by the instance's owner annotation. The resources that
             would preview a rolling update then skip that: none takes place, and they could not connect to the old Pods.
+        outdated_claims: The PVCs that `Preflight` will mark for replacement, by the same key.
+        templates: The Pod templates that Pulumi will write, by the resource that rolls them out and by workload.
         refreshed: What each assignment's `read` observed, so that its `diff` need not query every server again.
     """
 
@@ -34,6 +38,8 @@ class Run:
         self.connections = KnownConnections()
         self.resources = KnownResources()
         self.has_downtime: dict[str, bool] = {}
+        self.outdated_claims: dict[str, Sequence[Claim]] = {}
+        self.templates: dict[ResourceKey, PlannedTemplates] = {}
         self.refreshed: dict[ResourceKey, Observation] = {}
         self._engine: EngineConnection | None = None
         self._is_started = False

@@ -2,45 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import fields
 
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
+from valkeyctl.operations.props import SentinelInputs, changed, is_unknown
 from valkeyctl.operations.rollout.sentinels import preview_sentinel_rollout, roll_out_sentinels
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Connection, Props, Provider, ResourceArgs, resource_props, with_secret_outputs
 from valkeyctl.providers.run import Request
-
-
-@dataclass(frozen=True, kw_only=True)
-class SentinelMonitorArgs:
-    """The desired state of the Sentinel Pods.
-
-    Attributes:
-        set_name: Name of the StatefulSet, whose update strategy must be `OnDelete`.
-        credentials: `{"user", "secretName", "key"}` to authenticate to the Sentinels.
-        timeout_s: Seconds for which an update of the set may make no progress.
-        workload_revision: Any string that changes when the Pod template does.
-        paused: Whether the set is scaled to zero, in which case nothing is awaited.
-        volumes: The encoded `Storage` of the Pods.
-    """
-
-    owner: pulumi.Input[str]
-    namespace: pulumi.Input[str]
-    set_name: str
-    replicas: pulumi.Input[int]
-    port: pulumi.Input[int]
-    credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None]
-    timeout_s: pulumi.Input[float]
-    workload_revision: pulumi.Input[str]
-    paused: pulumi.Input[bool]
-    volumes: pulumi.Input[Mapping[str, object]]
-
+from valkeyctl.providers.templates import Workload, take_templates, templates_input
 
 #: Inputs whose change requires an update.
-DECLARED_KEYS = (*(field.name for field in fields(SentinelMonitorArgs)), *CONNECTION_KEYS)
+DECLARED_KEYS = tuple(field.name for field in fields(SentinelInputs) if field.name != "added_metadata")
 
 
 class SentinelMonitorProvider(Provider):
@@ -48,6 +22,10 @@ class SentinelMonitorProvider(Provider):
 
     id_keys = ("namespace", "set_name")
     one_per_instance = True
+
+    def on_check(self, olds: Props, news: Props, request: Request) -> Props:
+        """Record the planned Pod template."""
+        return take_templates(news, request)
 
     def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change if an input changed or a Pod is outdated, and log the planned steps."""
@@ -60,7 +38,7 @@ class SentinelMonitorProvider(Provider):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         spec_changed = bool(changed(olds, news, DECLARED_KEYS))
         # `Preflight` previews a resume.
-        lines = [] if olds.get("paused") else preview_sentinel_rollout(news)
+        lines = [] if olds.get("paused") else preview_sentinel_rollout(news, request.run.templates.get(request.key))
         for line in lines:
             request.engine.log_planned(line)
         return dynamic.DiffResult(changes=spec_changed or bool(lines), replaces=replaces)
@@ -82,6 +60,7 @@ class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor")
     """
 
     def __init__(
-        self, name: str, connection: Connection, args: SentinelMonitorArgs, opts: pulumi.ResourceOptions
+        self, name: str, connection: Connection, args: ResourceArgs, workload: Workload, opts: pulumi.ResourceOptions
     ) -> None:
-        super().__init__(SentinelMonitorProvider(), name, connection.props() | vars(args), with_secret_outputs(opts))
+        props = resource_props(connection, args, DECLARED_KEYS) | templates_input({name: workload})
+        super().__init__(SentinelMonitorProvider(), name, props, with_secret_outputs(opts))

@@ -50,7 +50,7 @@ def test_rollout_to_a_larger_size_needs_quota_for_two_new_pods(deployment: Deplo
     stack.merge(
         "cache", resources={**resources, "requests": {**resources["requests"], "cpu": "1200m"}}, restart="again"
     )
-    steps.assert_refused(stack.up(expect=None), "has no room for the rollout", "requests.cpu")
+    steps.assert_refused(stack.up(expect=None), "has no room for the update", "requests.cpu")
     assert deployment.pod_uids() == pods
     # The next step rolls out a size that fits.
     stack.merge("cache", resources={**resources, "requests": {**resources["requests"], "cpu": "20m"}})

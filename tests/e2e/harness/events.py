@@ -14,7 +14,7 @@ from typing import Any
 
 Event = dict[str, Any]
 
-WORK_MESSAGE = r"say SlotAssignment [\w-]+: (?!to do:|drift:)"
+WORK_MESSAGE = r"say SlotAssignment [\w-]+: (?!to do:|drift:|stages?:)"
 """The pattern of a SlotAssignment message other than the plan, which is printed before any work starts."""
 
 

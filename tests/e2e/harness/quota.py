@@ -15,6 +15,11 @@ def allow_cpu_requests(kube: Kube, namespace: str, amount: str) -> None:
     _allow(kube, namespace, {"requests.cpu": amount})
 
 
+def allow_memory_limits(kube: Kube, namespace: str, amount: str) -> None:
+    """Limit the sum of the memory limits in the namespace, and wait until the quota is enforced."""
+    _allow(kube, namespace, {"limits.memory": amount})
+
+
 def require_cpu_limits(kube: Kube, namespace: str) -> None:
     """Reject new Pods with a container that has no CPU limit, and wait until the quota is enforced."""
     _allow(kube, namespace, {"limits.cpu": "100"})

@@ -11,6 +11,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks, passwords, secret_of
 from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.scraping import AGENT_PORT, EXPORTER_PORT, Scraper
+from tests.e2e.harness.stages import assert_ran_as_previewed
 from valkeyctl.dataplane.auth.acl import password_hash
 from valkeyctl.dataplane.model import DNS_CACHE_S
 
@@ -155,11 +156,12 @@ def change_settings(deployment: Deployment[Any]) -> None:
     before = process_ids(deployment)
     users.create_secret(deployment, blue=users.PASSWORD)
     deployment.change(config={"maxmemory-policy": "volatile-ttl"}, users=[users.READER])
-    planned = deployment.stack.run("preview").log.diagnostics()
+    preview = deployment.stack.run("preview")
+    planned = preview.log.diagnostics()
     assert "volatile-ttl" in planned
     assert "add user reader" in planned
     with deployment.writing(must_recover=True) as records:
-        deployment.apply()
+        assert_ran_as_previewed(preview, deployment.apply())
         assert config_values(deployment, "maxmemory-policy") == {"volatile-ttl"}
         assert config_values(deployment, "hz") == {"10"}, "a removed directive returns to the server's default"
         assert users.accepted(deployment, "reader", users.PASSWORD) == {True}
@@ -302,9 +304,12 @@ def upgrade(deployment: Deployment[Any]) -> Result:
     assert minor_versions(deployment) == {"8.1"}
     assert_system_users_were_never_denied(deployment)
     before = deployment.pod_uids()
+    deployment.change(version="9.1")
+    preview = deployment.stack.run("preview")
     with deployment.writing(must_recover=True):
-        result = deployment.apply(version="9.1")
+        result = deployment.apply()
         assert minor_versions(deployment) == {"9.1"}
+    assert_ran_as_previewed(preview, result, "replace", "reconcile")
     after = deployment.pod_uids()
     assert after.keys() == before.keys()
     assert set(after.values()).isdisjoint(before.values())

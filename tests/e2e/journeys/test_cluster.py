@@ -11,6 +11,7 @@ from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
+from tests.e2e.harness.stages import assert_ran_as_previewed
 from tests.e2e.journeys import backups, commands, steps
 
 SPEC = small(
@@ -127,7 +128,9 @@ def test_up_reverts_kubernetes_drift(deployment: Deployment[Cluster], cluster: C
     preview = stack.run("preview")
     assert preview.changes() == expected
     assert f"container server has image {steps.MISSING_IMAGE}" in preview.output
-    assert stack.up().changes() == expected
+    update = stack.up()
+    assert update.changes() == expected
+    assert_ran_as_previewed(preview, update, "replace", "reconcile")
     assert steps.MISSING_IMAGE not in json.dumps(cluster.pods()[replica]["spec"])
     (budget,) = kube.items("poddisruptionbudgets", stack.namespace)
     assert budget["spec"]["maxUnavailable"] == 1
@@ -148,13 +151,14 @@ def test_primary_is_killed(deployment: Deployment[Cluster], cluster: Cluster) ->
 def test_scale_out_is_killed_and_resumed(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     stack, before = deployment.stack, cluster.ready()
     deployment.change(shards=4)
-    assert re.search(r"4,?096 slots.* keys", stack.run("preview").log.diagnostics())
+    preview = stack.run("preview")
+    assert re.search(r"4,?096 slots.* keys", preview.log.diagnostics())
     with deployment.writing(must_recover=True):
         # Valkey 8.1 migrates key by key, so the migration stops with the process that drives it.
         steps.kill_update(stack, lambda mark: re.search(r"^say .* \d+ of 4096 slots migrated", mark) is not None)
         nodes = probe.observe(cluster.kube, stack.namespace, INSTANCE).values()
         assert sum(len(node.slots) for node in nodes if node.shard == 3) < 4096, "the migration must be incomplete"
-        deployment.apply()
+        assert_ran_as_previewed(preview, deployment.apply(), "migrate", "reconcile")
         after = cluster.ready()
     assert probe.spread(after) == [4096] * 4
     assert slots_moved(before, after) == 4096

@@ -1,9 +1,12 @@
-"""After the last drain of a node pool upgrade, `pulumi up` moves a replica to the node that has stayed empty."""
+"""After the last drain of a node pool upgrade, the eviction that `status` prints fills the node that stayed empty."""
+
+import re
 
 from tests.e2e.changes.steps import deploy
 from tests.e2e.harness import replication
-from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
+from tests.e2e.journeys import commands, steps
 
 EMPTY_NODE = "node3"
 REQUESTS = {"cpu": "10m", "memory": "32Mi"}
@@ -22,18 +25,17 @@ def test_replica_moves_to_the_empty_node(sandbox: Sandbox, kube: Kube) -> None:
         kube.kubectl(sandbox.namespace, "uncordon", EMPTY_NODE)
     stack = deployment.stack
     cluster, orders = deployment.instances
-    before = deployment.pod_uids()
-    assert "moves a replica" in " ".join(stack.valkeyctl("status", "--namespace", stack.namespace).split())
+    (moved,) = set(re.findall(r"pods/([\w-]+)/eviction", str(commands.status(stack, INSTANCE))))
+
+    def primary_nodes() -> set[str]:
+        return {cluster.pods()[name]["spec"]["nodeName"] for name, node in cluster.healed().items() if node.is_primary}
 
     stack.merge("orders", resources={"requests": REQUESTS, "limits": {"memory": "0.1Gi"}})
     with deployment.writing(every_ms=50, must_recover=True):
-        output = deployment.apply().output
-    assert "to do: restore fault tolerance: move replica" in output
-    assert "resized s0-0, s0-1, s0-2 in place" in output
-    (moved,) = (name for name, uid in deployment.pod_uids().items() if before.get(name, uid) != uid)
+        steps.delete_pods(kube, stack.namespace, [moved])
+        eventually("each node has a primary", lambda: len(primary_nodes()) == 3, timeout_s=2 * steps.TIMEOUT_S)
+        assert "resized s0-0, s0-1, s0-2 in place" in deployment.apply().output
     assert cluster.pods()[moved]["spec"]["nodeName"] == EMPTY_NODE
-    primaries = [name for name, node in cluster.ready().items() if node.is_primary]
-    assert len({cluster.pods()[name]["spec"]["nodeName"] for name in primaries}) == len(primaries)
     orders.ready()
     deployment.assert_nothing_lost()
     assert "minReplicasToWrite needs 2" in stack.run("preview", "--expect-no-changes").output

@@ -23,6 +23,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.kube.api.objects import timestamp
 
 MAX_SIZE = 3
 #: Seconds for which a crashed primary waits for a successor, as the agent's startup gate makes it.
@@ -35,10 +36,13 @@ class ElasticSets(StatefulSets):
 
     Attributes:
         room: The number of Pods that the scheduler can place.
+        quota: The number of Pods that admission accepts. While it rejects one, the controller removes no other.
         lock: Stops the controller while it is held.
     """
 
     room: int = 100
+    quota: int = 100
+    _rejected: set[Member] = field(default_factory=set[Member])
     lock: threading.RLock = field(default_factory=threading.RLock)
     _pending: set[Member] = field(default_factory=set[Member])
     _held_until: dict[Member, float] = field(default_factory=dict[Member, float])
@@ -77,7 +81,7 @@ class ElasticSets(StatefulSets):
         with self.lock:
             for member in (Member(shard, ordinal) for shard in self.shards for ordinal in range(MAX_SIZE)):
                 path = f"{PODS}/sessions-{member}"
-                if member.ordinal >= self.size(member.shard) and path in self.fake.objects:
+                if member.ordinal >= self.size(member.shard) and path in self.fake.objects and not self._rejected:
                     self.fake.remove(path)
                 if path not in self.fake.objects:
                     self._pending.discard(member)
@@ -104,6 +108,10 @@ class ElasticSets(StatefulSets):
         if member in self.fleet.directory() or (path in self.fake.objects and member not in self._pending):
             return
         revision = self.fake.objects[f"{SETS}/sessions-s{member.shard}"]["status"]["updateRevision"]
+        if len(self.fleet.directory()) >= self.quota:
+            self._reject(member)
+            return
+        self._rejected.discard(member)
         if len(self.fleet.directory()) >= self.room:
             self._pending.add(member)
             metadata = pod(member.shard, member.ordinal, revision=revision)["metadata"]
@@ -114,6 +122,16 @@ class ElasticSets(StatefulSets):
             self._start(member)
         self.made.append(member)
         self.publish(member, revision)
+
+    def _reject(self, member: Member) -> None:
+        self._rejected.add(member)
+        event = {
+            "reason": "FailedCreate",
+            "message": f"create Pod sessions-{member} failed: exceeded quota",
+            "involvedObject": {"kind": "StatefulSet", "name": f"sessions-s{member.shard}"},
+            "lastTimestamp": timestamp(),
+        }
+        self.fake.put("/api/v1/namespaces/valkey/events/rejected", event)
 
     def _restart(self, member: Member) -> None:
         del self._held_until[member]

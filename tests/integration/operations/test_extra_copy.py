@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -18,10 +19,10 @@ from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import TEMPORARY_LABEL
-from valkeyctl.operations import stages
+from valkeyctl.operations import publication
 from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods import watch
-from valkeyctl.operations.rollout import extra_copy
+from valkeyctl.operations.rollout import surge
 from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.execute import ClusterRollout, GroupRollout
 
@@ -125,7 +126,7 @@ def instance(
 
         monkeypatch.setattr(ProgressReporter, "record_steps", record)
         monkeypatch.setattr(rollout, "_switch_over", switch)
-        monkeypatch.setattr(extra_copy, "NO_ROOM_TIMEOUT_S", 0.5)
+        monkeypatch.setattr(surge, "NO_ROOM_TIMEOUT_S", 0.5)
         yield created
 
 
@@ -149,6 +150,7 @@ def test_shards_go_together_and_switch_over_once(instance: Instance, capsys: pyt
     assert "temporary replicas s0-2, s1-2, s2-2" in preview
     assert "3 of 3 shards at a time" in preview
     instance.roll_out()
+    assert re.findall("(?m)^stage: (.*)", capsys.readouterr().err) == ["surge", "replace", "scale in", "reconcile"]
     assert [member.ordinal for member in instance.sets.made] == [2, 2, 2, 1, 1, 1, 0, 0, 0]
     assert {step.partition(":")[0] for step in instance.steps if "switch over" in step} == {"s0-1", "s1-1", "s2-1"}
     assert instance.env.changes(**instance.inputs()) is False
@@ -177,6 +179,20 @@ def test_extra_copy_gives_way_to_a_member(instance: Instance, capsys: pytest.Cap
     instance.after[ADDED] = lambda: setattr(instance.sets, "room", 2)
     instance.roll_out()
     assert "without an extra copy (sessions-s0-1" in capsys.readouterr().err
+
+
+def test_extra_copy_is_deleted_if_it_has_the_quota_of_a_member(instance: Instance) -> None:
+    instance.after[ADDED] = lambda: setattr(instance.sets, "quota", 2)
+    instance.roll_out()
+
+
+def test_preview_names_the_rollout_of_a_transform(instance: Instance, capsys: pytest.CaptureFixture[str]) -> None:
+    def preview(**planned: object) -> str:
+        inputs = instance.inputs(GOOD, planned_templates={"sessions-s0": planned})
+        return "\n".join(instance.env.preview(capsys, **inputs))
+
+    assert "replace Pods: s0-1, then switch over" in preview(generation=99, digest="other")
+    assert "Pods may be replaced" in preview()
 
 
 def test_required_copy_without_room_replaces_no_pod(instance: Instance) -> None:
@@ -208,6 +224,6 @@ def test_extra_copy_can_become_permanent(instance: Instance, fake: FakeApi) -> N
 def test_new_release_is_tried_once_and_on_the_extra_copy(instance: Instance, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = Mock(return_value=False)
     monkeypatch.setattr(Canary, "wait", wait)
-    monkeypatch.setattr(stages, "read_release", Mock(return_value="0.3.0"))
+    monkeypatch.setattr(publication, "read_release", Mock(return_value="0.4.0"))
     instance.roll_out()
     assert [THIRD in call.args[0] for call in wait.mock_calls] == [True]

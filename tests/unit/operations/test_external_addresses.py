@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.operations.changes import change
+from tests.unit.operations.changes import assignment, change
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Address, Member
@@ -17,7 +17,7 @@ from valkeyctl.operations import update
 from valkeyctl.operations.output.preview import describe_access_changes
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.preflight.immutable import refuse_access_change
-from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs, parse_inputs
+from valkeyctl.operations.props import AssignmentInputs, Props, endpoint_outputs, parse_inputs
 from valkeyctl.operations.topology import external
 from valkeyctl.operations.topology.replication import ReplicationTopology
 
@@ -127,9 +127,13 @@ def test_other_access_changes_are_allowed(olds: dict[str, Any], news: dict[str, 
 
 def test_preview_names_the_effect_of_other_announced_addresses() -> None:
     cluster, group = {"access": inputs(domain="example.com")["access"]}, {**inputs(), "sentinel": {"name": "n.t"}}
-    (line,) = describe_access_changes({}, cluster)
+    (line,) = access_changes({}, cluster)
     assert "also those inside Kubernetes, to the LoadBalancer Services in example.com" in line
-    (line,) = describe_access_changes(group, {**group, "access": None})
+    (line,) = access_changes(group, {**group, "access": None})
     assert "the addresses of the Pods; no failover" in line
-    assert not list(describe_access_changes(cluster, cluster))
-    assert not list(describe_access_changes({**group, "access": None}, {**group, **inputs(services=["rw", "ro"])}))
+    assert not list(access_changes(cluster, cluster))
+    assert not list(access_changes({**group, "access": None}, {**group, **inputs(services=["rw", "ro"])}))
+
+
+def access_changes(olds: Props, news: Props) -> list[str]:
+    return list(describe_access_changes(assignment(olds), assignment(news)))

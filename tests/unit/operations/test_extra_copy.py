@@ -7,20 +7,23 @@ from unittest.mock import Mock
 import pytest
 
 from tests.desired_states import group_state
+from tests.unit.kube import pod_builders
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.rollout_world import pod_of, simulate_rollout, spec_of
 from tests.unit.providers.instance import NAMESPACE, OWNER, props
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import WorkloadKind
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
+from valkeyctl.operations.observe import surge
+from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.plan.surge import needs_extra_copy
 from valkeyctl.operations.props import AssignmentInputs, ExternalAccess, ExtraCopyMode
-from valkeyctl.operations.rollout import interim
-from valkeyctl.operations.rollout.extra_copy import NoRoomError, RoomWatch, needs_extra_copy, preview_extra_copy
-from valkeyctl.operations.rollout.interim import with_extra_copy
 from valkeyctl.operations.rollout.model import ObservedCluster, Replace
 from valkeyctl.operations.rollout.plan import await_extra_copies
+from valkeyctl.operations.rollout.surge import NoRoomError, RoomWatch
 from valkeyctl.providers.preflight import PreflightProvider
 
 DESIRED = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, extra_copy=ExtraCopyMode.PREFERRED)
@@ -57,20 +60,19 @@ def test_copy_is_added_only_where_one_crash_would_lose_the_shard(spec: Fields, p
         ({"credentials": {"tls": "own"}}, {}, "not valid for sessions-s0-2.sessions-headless.valkey.svc"),
     ],
 )
-def test_preview_names_the_obstacle_and_the_risk(
+def test_obstacle_is_named(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch, spec: Fields, pod: Fields, cause: str
 ) -> None:
     fake.put(f"{NAMESPACE}/persistentvolumeclaims/data-sessions-s0-2", {"metadata": {"name": "data-sessions-s0-2"}})
-    monkeypatch.setattr(interim, "read_certificates", Mock())
-    monkeypatch.setattr(interim, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
-    (line,) = preview_extra_copy(replace(DESIRED, **spec), api, [replace(OUTDATED, **pod)], formed=True).lines
-    assert cause in line
-    assert "loses all data" in line
+    monkeypatch.setattr(surge, "read_certificates", Mock())
+    monkeypatch.setattr(surge, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
+    discovery = MemberDiscovery(api, "valkey", "sessions")
+    assert cause in surge.find_obstacle(replace(DESIRED, **spec), discovery, [replace(OUTDATED, **pod)])
 
 
 def test_only_a_lasting_lack_of_room_counts() -> None:
     clock = Mock(now=Mock(side_effect=[0, 10, 20, 30, 40]))
-    watch = RoomWatch(with_extra_copy(DESIRED), clock)
+    watch = RoomWatch(Shape(surge=1).of(DESIRED), clock)
     rejected = pod_of(EXTRA, phase="Absent", reason="FailedCreate", message="exceeded quota")
     for pod in (rejected, pod_of(EXTRA), rejected, rejected):
         watch.check([pod])
@@ -115,3 +117,19 @@ def test_preflight_keeps_the_extra_copy_until_an_update_has_removed_it(api: Api,
     later = provider.check(resumed, inputs).inputs
     assert provider.diff("id", resumed, later).changes
     assert not provider.diff("id", provider.read("id", resumed).outs or {}, later).changes
+
+
+@pytest.mark.parametrize(("hard_mib", "fits"), [(767, False), (768, True)])
+def test_copy_needs_quota_beside_the_larger_members(api: Api, fake: FakeApi, hard_mib: int, *, fits: bool) -> None:
+    statefulset = pod_builders.workload(0)
+    pods = [pod_builders.pod(0, ordinal) for ordinal in range(2)]
+    for manifest in (statefulset["spec"]["template"], *pods):
+        pod_builders.with_memory_limit(manifest, spec=None, actual="128Mi")
+    fake.put(f"{pod_builders.SETS}/sessions-s0", statefulset)
+    for manifest in pods:
+        pod_builders.store(fake, manifest)
+    status = {"hard": {"limits.memory": f"{hard_mib}Mi"}, "used": {"limits.memory": "256Mi"}}
+    fake.put(f"{NAMESPACE}/resourcequotas/team", {"spec": {}, "status": status})
+    desired = replace(DESIRED, workload_revision="r2", size={"limits": {"memory": "256Mi"}})
+    obstacle = surge.find_obstacle(desired, MemberDiscovery(api, "valkey", "sessions"), [OUTDATED])
+    assert not obstacle if fits else "needs 768Mi of limits.memory" in obstacle

@@ -11,12 +11,12 @@ from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import ReplicaLink
+from valkeyctl.operations.plan.model import Shape
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
+from valkeyctl.operations.publication import report_failure
 from valkeyctl.operations.rollout.execute import ClusterRollout
-from valkeyctl.operations.rollout.extra_copy import NoRoomError, RoomWatch
-from valkeyctl.operations.rollout.interim import with_extra_copy
 from valkeyctl.operations.rollout.model import RolloutOptions
-from valkeyctl.operations.stages import report_failure
+from valkeyctl.operations.rollout.surge import NoRoomError, RoomWatch
 
 REPLICA, EXTRA = Member(0, 1), Member(0, 2)
 DOWN = ReplicaLink(up=False, syncing=False, was_up=False)
@@ -38,7 +38,7 @@ def after(links: Sequence[ReplicaLink], member: Member = EXTRA) -> Deadline:
 
 def plan_pass(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Member] = ()) -> None:
     rollout = simulate_rollout(spec_of(1, 2))
-    desired = with_extra_copy(AssignmentInputs(replicas=1, extra_copy=mode))
+    desired = Shape(surge=1).of(AssignmentInputs(replicas=1, extra_copy=mode))
     session = Mock(desired=desired)
     session.spec = rollout.spec
     pods = [replace(pod, terminating=member in terminating) for member, pod in rollout.pods.items()]

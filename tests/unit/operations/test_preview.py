@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from tests.unit.operations.changes import change
+from tests.unit.operations.changes import assignment, change
 from valkey_components import ClusterArgs
 from valkey_components.args.users import user_specs
-from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout, planned_layout
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, planned_layout
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.reconcile.progress import MB, SlotSizes
 from valkeyctl.kube.records.serialization import encode
@@ -95,19 +95,19 @@ def with_limit(mebibytes: int, config: dict[str, str] | None = None) -> dict[str
         (with_settings(None, {"io-threads": "2"}), with_settings({"io-threads": "2"}), []),
         (with_settings({"shutdown-on-sigterm": "default"}), with_settings({"shutdown-on-sigterm": "failover"}), []),
         (with_settings({"hz": "10"}), with_settings({"hz": "20"}, paused=True), []),
-        (with_settings({"hz": "10"}), {"settings": rpc.UNKNOWN}, []),
         ({}, with_settings({"hz": "10"}), []),
     ],
 )
 def test_config_changes_are_reported(olds: dict[str, Any], news: dict[str, Any], expected: list[str]) -> None:
-    assert list(describe_config_changes(olds, news)) == expected
+    assert list(describe_config_changes(assignment(olds), assignment(news))) == expected
 
 
 def test_sentinel_settings_are_reported_if_they_change_while_running() -> None:
     olds, news = ({"sentinel": {"quorum": 2.0, "down_after_ms": value}} for value in (5000.0, 2000.0))
-    assert [*describe_sentinel_changes(olds, news)] == ["reconfigure the Sentinels: downAfterMilliseconds 5000 -> 2000"]
-    for other in (olds, {"sentinel": None}, {"sentinel": rpc.UNKNOWN}, {**news, "paused": True}):
-        assert [*describe_sentinel_changes(olds, other)] == []
+    (line,) = describe_sentinel_changes(assignment(olds), assignment(news))
+    assert line == "reconfigure the Sentinels: downAfterMilliseconds 5000 -> 2000"
+    for other in (olds, {"sentinel": None}, {**news, "paused": True}):
+        assert [*describe_sentinel_changes(assignment(olds), assignment(other))] == []
 
 
 THREE = planned_layout(3)
@@ -115,10 +115,6 @@ FOUR = planned_layout(4, THREE)
 MIGRATED = FOUR[3].lowest(1000)
 SCALE_OUT = "scale out 3 -> 4 shards: migrate 4,096 slots"
 COUNTS = "slots per shard: s0 5461 -> 4096, s1 5461 -> 4096, s2 5462 -> 4096, s3 0 -> 4096"
-
-
-def props(*layout: SlotSet) -> dict[str, Any]:
-    return {"layout": describe_layout(layout)}
 
 
 def sizes_of(slots: SlotSet, **more: Any) -> SlotSizes:
@@ -135,10 +131,9 @@ def sizes_of(slots: SlotSet, **more: Any) -> SlotSizes:
     ],
 )
 def test_migration_is_reported_with_its_size(size: SlotSizes | None, migrated: SlotSet, details: str) -> None:
-    line = describe_migration(props(*THREE), props(*FOUR), size, migrated=migrated)
+    line = describe_migration(THREE, FOUR, size, migrated=migrated)
     assert line == f"{SCALE_OUT} ({details}); {COUNTS}"
-    for olds, news in ((props(*FOUR), props(*FOUR)), ({}, props(*FOUR)), (props(*THREE), {"layout": rpc.UNKNOWN})):
-        assert describe_migration(olds, news, size) == ""
+    assert describe_migration(FOUR, FOUR, size) == ""
 
 
 APP = {"name": "app", "commands": {"allow": ["get", "set"]}}

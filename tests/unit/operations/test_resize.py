@@ -29,12 +29,15 @@ from valkeyctl.kube.pods.volumes import claims_path
 from valkeyctl.operations.change import Change, PodTemplate, parse_preflight
 from valkeyctl.operations.memory.limits import read_limits
 from valkeyctl.operations.memory.servers import ServerMemory
+from valkeyctl.operations.observe import surge
+from valkeyctl.operations.observe.instance import observe_pods
+from valkeyctl.operations.observe.pending import PendingWrites
+from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.preflight.immutable import refuse_unsafe
-from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.resize import execute
 from valkeyctl.operations.resize.fallback import check_fallback
-from valkeyctl.operations.resize.plan import ResizePlan, in_rounds, plan_headroom, plan_resize
-from valkeyctl.operations.rollout import interim
+from valkeyctl.operations.resize.plan import ResizePlan, in_rounds, plan_resize
 
 REVISIONS = "/apis/apps/v1/namespaces/valkey/controllerrevisions"
 REPLICA, PRIMARY = MEMBERS = Member(0, 1), Member(0, 0)
@@ -169,7 +172,7 @@ def reject_names(_: object, hosts: list[str]) -> Mock:
 
 
 @pytest.mark.parametrize("fact", ["", "PVC data-sessions-s0-1", "not valid for sessions-s0-1", "Insufficient memory"])
-def test_temporary_replica_is_checked_only_for_the_fallback(
+def test_temporary_replica_is_checked_for_the_fallback(
     world: World, monkeypatch: pytest.MonkeyPatch, fact: str
 ) -> None:
     desired = AssignmentInputs(namespace="valkey", instance="sessions", replicas=0, may_add_replica=True)
@@ -178,21 +181,13 @@ def test_temporary_replica_is_checked_only_for_the_fallback(
         world.fake.put(f"{claims_path('valkey')}/data-sessions-s0-1", {})
     if "not valid" in fact:
         desired = replace(desired, credentials={"tls": "own"})
-        monkeypatch.setattr(interim, "read_certificates", Mock())
-        monkeypatch.setattr(interim, "verify_certificates", reject_names)
+        monkeypatch.setattr(surge, "read_certificates", Mock())
+        monkeypatch.setattr(surge, "verify_certificates", reject_names)
     trial_pod = unschedulable(0, 1, fact) if "memory" in fact else pod(0)
-    node = DryRunNode(world.fake, lambda _spec: trial_pod["status"])
-
-    def resize(limit_mib: int) -> None:
-        world.update(limit_mib)
-        pods = [replace(state, has_claim=True) for state in world.pods() if state.member == PRIMARY]
-        check_fallback(desired, world.discovery, pods, Mock())
-
-    resize(512)
-    assert not node.jobs
-    world.stuck[PRIMARY] = NO_ROOM
+    DryRunNode(world.fake, lambda _spec: trial_pod["status"])
+    pods = [replace(state, has_claim=True) for state in world.pods() if state.member == PRIMARY]
     with pytest.raises(ChangeRefusedError, match=fact) if fact else nullcontext():
-        resize(1024)
+        check_fallback(desired, world.discovery, pods, Mock())
 
 
 def test_silent_kubelet_is_awaited_once(world: World) -> None:
@@ -345,7 +340,7 @@ def test_only_copy_needs_consent_only_if_it_cannot_be_resized(world: World) -> N
     old = parse_preflight({**location, "replicas": 0, "workload_revision": world.revision})
     new = replace(old, workload_revision="base+512", pod_templates=(PodTemplate("sessions-s0", "", template),))
     change = Change(old, new, Mock(), is_new=False, is_in_state=True)
-    refuse_unsafe(change, None)
+    refuse_unsafe(replace(change), None)
     world.fake.fault = lambda _, path: 403 if "/resize" in path else None
     with pytest.raises(ChangeRefusedError, match="lose all data"):
         refuse_unsafe(change, None)
@@ -356,17 +351,31 @@ def test_replica_that_cannot_sync_does_not_prevent_more_memory(world: World) -> 
     assert world.plan(ready=False).resizes.keys() == set(MEMBERS)
 
 
-@pytest.mark.parametrize("revision", ["other+256", "0123456789abcdef"])
-@pytest.mark.parametrize(("limit", "is_stuck", "expected"), [(512, True, 512), (512, False, 256), (128, True, 256)])
-def test_stuck_rollout_gives_the_old_primary_more_memory(
-    world: World, revision: str, limit: int, expected: int, *, is_stuck: bool
-) -> None:
-    world.manifest(PRIMARY)["metadata"]["annotations"][REVISION_ANNOTATION] = revision
-    world.declare(limit)
-    pods = [replace(state, ready=state.member == PRIMARY or not is_stuck) for state in world.pods()]
-    plan = ResizePlan(plan_headroom(world.discovery, pods, world.revision))
-    desired = AssignmentInputs(replicas=1, memory_limit=limit * MIB)
-    execute.Resizer(desired, world.discovery, Mock(ConnectionPool), world, world).run(plan)
-    assert world.limits_mib(PRIMARY) == (expected, 256)
-    assert PRIMARY in world.outdated()
-    assert not plan_headroom(world.discovery, pods, world.revision)
+def observe(world: World, limit_mib: int) -> tuple[list[str], ResizePlan]:
+    """Return the stages and the resizes of an update to this limit."""
+    size = {"requests": {"memory": f"{limit_mib}Mi"}, "limits": {"memory": f"{limit_mib}Mi"}}
+    desired = AssignmentInputs(replicas=1, workload_revision=f"base+{limit_mib}", size=size)
+    desired = replace(desired, namespace="valkey", extra_copy=ExtraCopyMode.PREFERRED)
+    pods = observe_pods(desired, world.discovery, PendingWrites(desired.workload_revision), surge=0, formed=True)
+    return [stage.name for stage in plan_update(desired, pods.state).stages], pods.resize
+
+
+def test_higher_limit_precedes_the_first_sync_of_a_rollout(world: World) -> None:
+    rollout = ["surge", "replace", "scale in", "reconcile"]
+    for member in MEMBERS:
+        world.manifest(member)["metadata"]["annotations"][REVISION_ANNOTATION] = "other+256"
+    assert observe(world, 128)[0] == rollout, "a lower limit comes with the new Pods"
+    previewed, resize = observe(world, 512)
+    assert "raise the memory limit of s0-0, s0-1" in resize.preview()[0]
+
+    world.declare(512)
+    world.fake.fault = lambda _, path: 403 if "/resize" in path else None
+    assert observe(world, 512)[0] == rollout, "a resize that Kubernetes refuses does not start"
+    world.fake.fault = lambda _, __: None
+    stages, resize = observe(world, 512)
+    assert stages == previewed == ["resize", *rollout]
+
+    desired = AssignmentInputs(replicas=1, memory_limit=512 * MIB)
+    execute.Resizer(desired, world.discovery, Mock(ConnectionPool), world, world).run(resize)
+    assert world.limits_mib(PRIMARY) == (512, 256), "`maxmemory` stays, so the added memory is free for the fork"
+    assert observe(world, 512)[0] == rollout

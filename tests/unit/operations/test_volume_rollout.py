@@ -11,8 +11,8 @@ from tests.unit.operations.rollout_world import simulate_rollout, spec_of
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
+from valkeyctl.operations.observe.volumes import wanted_template
 from valkeyctl.operations.rollout.model import Await, Finished, Refuse, Replace, rollout_pods
-from valkeyctl.operations.rollout.volumes import wanted_template
 
 STORAGE = Storage("1Gi")
 

@@ -1,13 +1,23 @@
-"""The arguments of the assignments match the inputs that their providers decode and compare."""
+"""The inputs that the components pass match those that the providers decode and compare."""
 
-from dataclasses import fields
+import pytest
 
+from valkey_components import ClusterArgs, FailoverArgs
+from valkey_components.cluster import ClusterServers
+from valkey_components.failover import FailoverServers
+from valkey_components.inputs import Inputs
 from valkeyctl.operations.props import CONNECTION_KEYS, input_keys
-from valkeyctl.providers.assignment_args import PrimaryAssignmentArgs, ServerArgs, SlotAssignmentArgs
+from valkeyctl.providers.base import Connection, resource_props
 
 
-def test_every_argument_is_decoded_and_every_input_can_be_set() -> None:
-    records = (ServerArgs, SlotAssignmentArgs, PrimaryAssignmentArgs)
-    arguments = {field.name for record in records for field in fields(record)} - {"servers"}
+def test_every_argument_is_decoded_and_every_input_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkey_components.servers.owner_of", str)
+    cluster = ClusterServers("a", Inputs("a", ClusterArgs, None), shards=3)
+    failover = FailoverServers("b", Inputs("b", FailoverArgs, None))
     from_connection = {*CONNECTION_KEYS, "added_metadata"}
-    assert arguments == set(input_keys()) - from_connection
+    assert {*cluster.assignment_args(), *failover.assignment_args()} == set(input_keys()) - from_connection
+
+
+def test_input_without_a_field_is_rejected() -> None:
+    with pytest.raises(TypeError, match="replicaCount"):
+        resource_props(Connection(), {"replicaCount": 1}, input_keys())

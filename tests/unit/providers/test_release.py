@@ -12,7 +12,7 @@ from valkeyctl.cli.main import app
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.compatibility import RELEASE, IncompatibleReleaseError, is_newer
 from valkeyctl.kube.records.desired_state import KEY, upsert_config_map
-from valkeyctl.operations import release, stages
+from valkeyctl.operations import publication, release
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.version import VERSION
@@ -59,7 +59,7 @@ def test_release_is_recorded_only_after_pods_have_run_it(
     record(fake, recorded)
     api = connect(fake.kubeconfig, None)
     desired = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, paused=paused)
-    stages.publish(desired, api, formed=True)
+    publication.publish(desired, api, formed=True)
     assert release.read_release(api, desired.ref) == recorded
-    stages.publish(desired, api, formed=True, rolled_out=True)
+    publication.publish(desired, api, formed=True, rolled_out=True)
     assert release.read_release(api, desired.ref) == after

@@ -1,4 +1,4 @@
-"""The planners and the interim spec that apply during a rollout. Pure."""
+"""The planners and the spec that apply during a rollout. Pure."""
 
 from __future__ import annotations
 

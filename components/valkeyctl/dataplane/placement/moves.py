@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.model import Member
@@ -14,14 +14,7 @@ from valkeyctl.dataplane.view import Status
 
 MAX_MOVES = 2
 """The most replicas that move. A third node needs one primary of an odd number of shards, and two of an even number."""
-
-
-@dataclass(frozen=True)
-class Move:
-    """Replicas, and the empty Kubernetes nodes on any of which they would restore the tolerance."""
-
-    members: tuple[Member, ...]
-    nodes: tuple[str, ...]
+_EMPTY_NODE = "(empty)"
 
 
 @dataclass(frozen=True)
@@ -29,7 +22,6 @@ class MovePlanner:
     """The planner for one placement of an instance's servers.
 
     Attributes:
-        placement: Its zones include those of the empty nodes.
         primaries: The ordinal of each shard's primary.
         pinned: The primaries that no switchover may move.
         axes: Those of `spread.primaries`.
@@ -77,19 +69,11 @@ class MovePlanner:
                 by_shard.setdefault(member.shard, member)
         return list(by_shard.values())
 
-    def plan(self, targets: Mapping[Member, Collection[str]]) -> Move | None:
-        """Return a move of the first replicas in `targets` that restores the tolerance, or None.
-
-        `targets` has the empty nodes on which each of the `candidates` can run.
-        """
-        # Nodes in one zone that admit the same replicas are equivalent.
-        alike: dict[tuple[str, tuple[Member, ...]], list[str]] = {}
-        for node in sorted({node for nodes in targets.values() for node in nodes}):
-            members = tuple(member for member, nodes in targets.items() if node in nodes)
-            alike.setdefault((self.placement.zones.get(node, ""), members), []).append(node)
-        for count in range(1, MAX_MOVES + 1):
-            for (_, members), nodes in alike.items():
-                moved = {**self.placement.nodes, **dict.fromkeys(members[:count], nodes[0])}
-                if replace(self, placement=replace(self.placement, nodes=moved)).is_tolerant():
-                    return Move(members[:count], tuple(nodes))
-        return None
+    def plan(self) -> Sequence[Member]:
+        """Return the replicas whose move to an empty node in another zone restores the tolerance, if it takes any."""
+        candidates = self.candidates()
+        for count in range(MAX_MOVES + 1):
+            moved = {**self.placement.nodes, **dict.fromkeys(candidates[:count], _EMPTY_NODE)}
+            if replace(self, placement=replace(self.placement, nodes=moved)).is_tolerant():
+                return candidates[:count]
+        return ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
 
@@ -13,7 +13,7 @@ from valkeyctl.dataplane.sentinel.model import Sentinel, majority
 from valkeyctl.dataplane.view import Condition, Status, join_truncated
 
 FAULT_TOLERANT = "FaultTolerant"
-_RUNBOOK = "docs/runbook.md#valkeynotfaulttolerant"
+RUNBOOK = "docs/runbook.md#valkeynotfaulttolerant"
 
 
 class Risk(StrEnum):
@@ -104,19 +104,9 @@ def tolerance_in(conditions: Iterable[Condition]) -> tuple[Condition, ...]:
     return tuple(condition for condition in conditions if condition.type == FAULT_TOLERANT)
 
 
-def with_remedy(condition: Condition) -> Condition:
-    """Return `FaultTolerant` as `valkeyctl status` shows it. A single node, as on a laptop, gets no remedy."""
-    if condition.status is not Status.FALSE or condition.reason == Risk.SINGLE_NODE:
-        return condition
-    remedy = "Run `pulumi up`, which moves a replica if an empty node restores the tolerance"
-    if condition.reason == Risk.SENTINELS:
-        remedy = "If another node has room, delete the Pod of one of these Sentinels"
-    return replace(condition, message=f"{condition.message}. {remedy}. Otherwise see {_RUNBOOK}")
-
-
 def tolerance_warning(conditions: Iterable[Condition]) -> str:
     """Return the warning of a preview or an update, or "". A single node, as on a laptop, gets none."""
     for condition in tolerance_in(conditions):
         if condition.status is Status.FALSE and condition.reason != Risk.SINGLE_NODE:
-            return f"not fault tolerant: {condition.message}. See {_RUNBOOK}."
+            return f"not fault tolerant: {condition.message}. See {RUNBOOK}."
     return ""

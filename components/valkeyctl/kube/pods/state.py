@@ -19,8 +19,6 @@ from valkeyctl.kube.labels import (
     CODE_ANNOTATION,
     CORE_CONTAINERS,
     MAX_FAILED_STARTS,
-    MOVE_ANNOTATION,
-    MOVE_DUE,
     SERVER_CONTAINER,
     ZONE_LABEL,
     WorkloadKind,
@@ -116,7 +114,7 @@ class PodState:
         zone: The zone of its node, if the Pod has the zone label.
         started: All containers are running, and the server's start is not held after repeated failures.
         awaits_startup_probe: A container has not passed its startup probe yet.
-        outdated: The Pod has an older template than its workload's current one, has `changed_images`, or must move.
+        outdated: The Pod has an older template than its workload's current one, or has `changed_images`.
         changed_images: The images that were changed after the Pod was created from the current template.
         reason: A CamelCase reason for the Pod's problem, or "" if there is none.
         message: A one-line description of the problem.
@@ -142,9 +140,8 @@ class PodState:
         volume_terminating: That PVC has been deleted, and Kubernetes removes it as soon as the Pod is gone. Only
             `read_pod_states` sets it, and not for agents, which may not read PVCs.
         workload: The name of the member's workload, or "" if that does not exist. `workload_storage` is its storage.
-        volume_change: Set only by `VolumeReplacer`, which knows the spec.
+        volume_change: Set only by `VolumeTracker`, which knows the spec.
         unannounced_memory_limit: The template's limit in bytes, if the Pod was resized to it and its agent lacks it.
-        move: The value of `MOVE_ANNOTATION`, or "".
     """
 
     member: Member
@@ -186,7 +183,6 @@ class PodState:
     workload_storage: Storage | None = field(default=None, compare=False)
     volume_change: VolumeChange | None = None
     unannounced_memory_limit: int | None = None
-    move: str = ""
 
     @property
     def exists(self) -> bool:
@@ -247,7 +243,6 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
     outdated = workload is not None and is_outdated(pod, workload)
     changed = tuple(changed_images(pod, workload)) if workload and not outdated else ()
     held = any(map(_is_start_held, containers))
-    move = annotation_of(pod, MOVE_ANNOTATION)
     return PodState(
         member=member,
         pod=str(metadata["name"]),
@@ -258,8 +253,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         started=bool(containers) and all("running" in (c.get("state") or {}) for c in containers) and not held,
         awaits_startup_probe=any(container.get("started") is False for container in containers),
         ready=is_ready(pod),
-        outdated=outdated or bool(changed) or move == MOVE_DUE,
-        move=move,
+        outdated=outdated or bool(changed),
         changed_images=changed,
         terminating=terminating(pod),
         reason=reason,

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout
+from valkeyctl.dataplane.cluster.slots.layout import describe_layout
 from valkeyctl.operations.assignment.state import find_status
 from valkeyctl.operations.bootstrap.lifecycle import layout_of_backup
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.output.preview import planned_moves
 from valkeyctl.operations.preflight.immutable import current_layout, planned_inputs
 from valkeyctl.operations.props import (
     Props,
@@ -53,11 +52,6 @@ def with_final_layout(olds: Props, news: dict[str, Any], engine: Engine) -> dict
     if _may_take_layout_of_backup(news) and not news.get("paused"):
         return {**news, "layout": describe_layout(layout_of_backup(parse_inputs(news), engine))}
     return news
-
-
-def moving_slots(olds: Props, news: Props) -> SlotSet:
-    """Return the slots that change shard between the planned layouts. A replication group has none."""
-    return planned_moves(as_planned(olds), as_planned(news))
 
 
 def as_planned(props: Props) -> Props:

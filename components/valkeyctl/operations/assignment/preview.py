@@ -6,13 +6,15 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
+from itertools import chain
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.placement.tolerance import tolerance_warning
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.assignment.layout import as_planned, moving_slots
-from valkeyctl.operations.assignment.state import find_status, is_formed, is_ready
+from valkeyctl.operations.assignment.change import SpecChange
+from valkeyctl.operations.assignment.state import find_status, is_ready
 from valkeyctl.operations.bootstrap.preview import preview_bootstrap
 from valkeyctl.operations.memory.stall import preview_stall
 from valkeyctl.operations.output.engine import Engine
@@ -23,16 +25,18 @@ from valkeyctl.operations.output.preview import (
     describe_misplaced_slots,
     describe_sentinel_changes,
 )
+from valkeyctl.operations.plan.model import Migrate, Reconcile, Replace, Resize, ScaleIn, Surge, UpdatePlan
 from valkeyctl.operations.pods.agents import AgentChecks, check_agents
 from valkeyctl.operations.props import (
+    AssignmentInputs,
+    ExtraCopyMode,
     Props,
     changed,
-    input_keys,
-    instance_ref_of,
     is_unknown,
     parse_inputs,
 )
-from valkeyctl.operations.session import client_of
+from valkeyctl.operations.rollout.surge import SINGLE_COPY_RISK, describe_surge
+from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.topology.source.preview import preview_source
 from valkeyctl.operations.updater import MigrationEstimate, Observation
 
@@ -87,19 +91,19 @@ def log_source(olds: Props, news: Props, engine: Engine) -> None:
         engine.log_planned(f"{action}. It can be checked only when all inputs are known")
 
 
-def log_changed_inputs(olds: Props, news: Props, engine: Engine) -> None:
+def log_changed_inputs(change: SpecChange, engine: Engine) -> None:
     """Log the changes to the settings, the Sentinels and external access, which need no query."""
     for describe in (describe_config_changes, describe_sentinel_changes, describe_access_changes):
-        for line in describe(olds, news):
+        for line in describe(change.old, change.new):
             engine.log_planned(line)
 
 
-def query_agents(olds: Props, news: Props) -> AgentChecks:
+def query_agents(desired: AssignmentInputs, *, formed: bool) -> AgentChecks:
     """Return the checks of the running agents. The result is empty if their Pods cannot be listed."""
-    if is_formed(olds) and not news.get("paused"):
-        ref = instance_ref_of(news)
+    if formed and not desired.paused:
+        ref = desired.ref
         with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
-            api = client_of(news)
+            api = kube_client(ref)
             endpoints = MemberDiscovery(api, ref.namespace, ref.instance)().values()
             return check_agents(api, ref.namespace, [endpoint.pod for endpoint in endpoints])
     return AgentChecks({})
@@ -113,41 +117,74 @@ def log_agents(olds: Props, checks: AgentChecks, engine: Engine) -> None:
         engine.log_planned(f"replace the rejected tokens of {pluralize(len(checks.rejected), 'agent')}")
 
 
-def log_steps(olds: Props, news: Props, observed: Observation, engine: Engine) -> None:
+def log_stages(plan: UpdatePlan, engine: Engine) -> None:
+    """Log the names of the stages, unless the update leaves the Pods and the slots as they are."""
+    if not plan.only_reconciles:
+        engine.info(f"stages: {', '.join(stage.name for stage in plan.stages)}")
+
+
+def log_steps(change: SpecChange, observed: Observation, engine: Engine) -> None:
     """Log what an update would do to the observed instance, starting with the steps that may lose data."""
+    new = change.new
     if observed.problem:
         engine.progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
-    loss = observed.describe_data_loss(
-        allowed=bool(news.get("allow_data_loss")), has_backups=bool(news.get("backup_location"))
-    )
-    if loss:
+    if loss := observed.describe_data_loss(allowed=new.allow_data_loss, has_backups=bool(new.backup_location)):
         engine.log_planned(loss, warn=True)
     for line in observed.promotion.splitlines():
         engine.log_planned(line, warn=True)
 
-    spec_changed = bool(changed(olds, news, input_keys()))
     # The other repair steps are irrelevant if the spec is about to change.
-    steps = [] if spec_changed else list(observed.steps)
-    steps += observed.rollout
-    if migration := _describe_migration(olds, news, observed.migration):
-        steps = [*steps, migration] if observed.migration.after_rollout else [migration, *steps]
-    if not (observed.published or observed.problem or spec_changed):
+    steps = [] if change.keys else list(observed.steps)
+    steps += filter(None, _describe_stages(change, observed))
+    if not (observed.published or observed.problem or change.keys):
         steps.append("publish the desired state to the agents")
-    for step in (*observed.resize, *steps):
+    for step in steps:
         engine.log_planned(step)
 
 
-def _describe_migration(olds: Props, news: Props, migration: MigrationEstimate) -> str:
+def _describe_stages(change: SpecChange, observed: Observation) -> Iterator[str]:
+    """Yield the lines of each stage in turn. An empty one stands for none."""
+    plan = observed.plan
+    is_required = change.new.extra_copy is ExtraCopyMode.REQUIRED
+    yield from observed.resize
+    if plan.surge.obstacle and is_required:
+        yield f"stop before the rollout, because `rollout.extraCopy` is Required: {plan.surge.obstacle}"
+    elif plan.surge.obstacle:
+        yield f"roll out without an extra copy ({plan.surge.obstacle}): {SINGLE_COPY_RISK}"
+    details = {Migrate: (_describe_migration(change, observed.migration),), Replace: observed.rollout}
+    for stage in plan.stages:
+        match stage:
+            case Resize():
+                pass  # Its lines also name the Pods that cannot be resized, so they appear without it too.
+            case Surge():
+                yield from _describe_surge(stage, last_required=change.new.replicas + plan.surge.required)
+            case Migrate() | Replace():
+                yield from details.pop(type(stage))
+            case ScaleIn():
+                yield "remove the extra copies" if stage.shape.surge else "remove the temporary replicas"
+            case Reconcile():
+                # Switchovers without a rollout, and slots whose servers did not respond.
+                yield from chain.from_iterable(details.values())
+
+
+def _describe_surge(stage: Surge, *, last_required: int) -> Iterator[str]:
+    for ordinal in sorted({member.ordinal for member in stage.members}):
+        members = [member for member in stage.members if member.ordinal == ordinal]
+        condition = "" if ordinal <= last_required else ", if there is room"
+        yield f"add {describe_surge(members)} for the rollout (full sync){condition}"
+
+
+def _describe_migration(change: SpecChange, migration: MigrationEstimate) -> str:
     """Return the line for a new layout or for slots that have left their shard, or "" if no slot migrates."""
-    if moving_slots(olds, news):
-        return describe_migration(as_planned(olds), as_planned(news), migration.size, migrated=migration.migrated)
+    if change.moving:
+        return describe_migration(change.old.layout, change.new.layout, migration.size, migrated=migration.migrated)
     return "" if migration.size is None else describe_misplaced_slots(migration.size)
 
 
-def warn_of_risks(olds: Props, news: Props, observed: Observation, engine: Engine) -> None:
+def warn_of_risks(change: SpecChange, observed: Observation, engine: Engine) -> None:
     """Warn of full syncs that would stall writes, slots that do not fit, and a placement that is not fault tolerant."""
-    changes_layout = bool(moving_slots(olds, news))
-    if observed.rollout and (stall := preview_stall(olds)):
+    changes_layout = bool(change.moving)
+    if observed.rollout and (stall := preview_stall(change.old)):
         engine.warn(stall)
     if changes_layout and observed.migration.capacity_problem:
         engine.warn(observed.migration.capacity_problem)

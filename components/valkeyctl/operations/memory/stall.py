@@ -27,7 +27,7 @@ from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import format_limit, maxmemory_of, read_limits
-from valkeyctl.operations.props import Props, instance_ref_of
+from valkeyctl.operations.props import AssignmentInputs
 
 TOLERATED_STALL_S = 5.0
 SAMPLE_S = 0.5
@@ -102,11 +102,11 @@ def stall_warning(discovery: MemberDiscovery, dialer: Dialer) -> str:
     return describe_stall(loads, {member: limits.actual for member, limits in read_limits(discovery).items()})
 
 
-def preview_stall(olds: Props) -> str:
+def preview_stall(running: AssignmentInputs) -> str:
     """Return `stall_warning` for the running instance of an assignment, or "" if it is small or unreachable."""
     with suppress(ValkeyctlError):  # Preflight reports it.
-        if not 0 < (maxmemory_of((olds.get("settings") or {}).get("live") or {}) or 0) < SMALL_BYTES:
-            live = find_instance(instance_ref_of(olds))
+        if not 0 < (maxmemory_of(running.live_settings) or 0) < SMALL_BYTES:
+            live = find_instance(running.ref)
             return stall_warning(live.discovery, live.dialer) if live else ""
     return ""
 

@@ -10,8 +10,7 @@ from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MIB, Memory
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.pods.size import differs_only_in_size
-from valkeyctl.kube.records.desired_state import layout_of
-from valkeyctl.operations.props import Props, is_unknown
+from valkeyctl.operations.props import AssignmentInputs
 
 _VERSION_DEPENDENT_DIRECTIVE = "shutdown-on-sigterm"
 """A directive that the component sets according to the Valkey version. Its changes are not the user's, and are hidden.
@@ -22,23 +21,23 @@ _SENTINEL_CONFIG_KEYS = {
     "failover_timeout_ms": "failoverTimeout",
     "parallel_syncs": "parallelSyncs",
 }
-"""The Sentinel monitoring parameters: property name to stack config key."""
+"""The Sentinel monitoring parameters: field of `SentinelConfig` to stack config key."""
 
 
-def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
+def describe_config_changes(previous: AssignmentInputs, desired: AssignmentInputs) -> Iterator[str]:
     """Yield preview lines for the directives that are applied live and for those that need a Pod replacement.
 
-    Takes the properties of a `SlotAssignment` or `PrimaryAssignment`. Yields nothing if the instance is paused before
-    or after, because the servers then read the directives at startup. Values of restart-only directives are hidden,
-    because one may be a secret such as `hash-seed`. Live values contain no password: the stack config rejects those.
+    Yields nothing if the instance is paused before or after, because the servers then read the directives at startup.
+    Values of restart-only directives are hidden, because one may be a secret such as `hash-seed`. Live values contain
+    no password: the stack config rejects those.
     """
-    before = olds.get("settings")
-    after = news.get("settings")
-    if not before or not after or is_unknown([before, after]):
+    before = previous.settings
+    after = desired.settings
+    if not before or not after:
         return
-    if olds.get("paused") or news.get("paused"):
+    if previous.paused or desired.paused:
         return
-    yield from _describe_module_changes(olds.get("modules") or (), news.get("modules") or ())
+    yield from _describe_module_changes(previous.modules, desired.modules)
     old, new = ({**(entry.get("live") or {}), **(entry.get("restart") or {})} for entry in (before, after))
     changed = sorted(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
     live_before = before.get("live") or {}
@@ -46,18 +45,18 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     # A removed directive is classified by the old properties.
     live = {name for name in changed if name in (live_after if name in new else live_before)}
     hidden = {_VERSION_DEPENDENT_DIRECTIVE}
-    limit = news.get("memory_limit")
-    limit_changes = olds.get("memory_limit") != limit
+    limit = desired.memory_limit
+    limit_changes = previous.memory_limit != limit
     if limit_changes:
-        previous = f" from {_mebibytes(olds['memory_limit'])}" if olds.get("memory_limit") else ""
-        yield f"change the memory limit{previous} to {_mebibytes(limit)}; the limits of client buffers follow it"
+        origin = f" from {_mebibytes(previous.memory_limit)}" if previous.memory_limit else ""
+        yield f"change the memory limit{origin} to {_mebibytes(limit)}; the limits of client buffers follow it"
     if limit_changes or MAXMEMORY in live:
-        derived = MemoryBudget(int(limit), int(new.get(MAXMEMORY, 0))).directives() if limit else {}
+        derived = MemoryBudget(limit, int(new.get(MAXMEMORY, 0))).directives() if limit else {}
         hidden |= {name for name in DIRECTIVES if name != MAXMEMORY and new.get(name) == derived.get(name)}
     live_changes = [_describe_directive(name, old, new) for name in sorted(live - hidden)]
     if live_changes:
         # A directive of a newer version, or more memory than the running Pod allows, waits for the new Pod (ADR 0019).
-        old_revision, new_revision = (props.get("workload_revision") or "" for props in (olds, news))
+        old_revision, new_revision = (inputs.workload_revision for inputs in (previous, desired))
         has_rollout = old_revision != new_revision and not differs_only_in_size(old_revision, new_revision)
         later = ", or with the new Pods" if has_rollout else ""
         yield f"apply live{later}: {join_names(live_changes)}"
@@ -85,55 +84,50 @@ def _describe_module_changes(old: Sequence[str], new: Sequence[str]) -> Iterator
         )
 
 
-def describe_sentinel_changes(olds: Props, news: Props) -> Iterator[str]:
+def describe_sentinel_changes(previous: AssignmentInputs, desired: AssignmentInputs) -> Iterator[str]:
     """Yield a preview line for changed Sentinel monitoring parameters, named as in the stack config.
 
-    Takes the properties of a `PrimaryAssignment`. Yields nothing if the instance is paused before or after. `Preflight`
-    reports changes to the number of Sentinels.
+    Yields nothing if the instance is paused before or after. `Preflight` reports changes to the number of Sentinels.
     """
-    before = olds.get("sentinel")
-    after = news.get("sentinel")
-    if not before or not after or is_unknown([before, after]):
+    before = previous.sentinel_config
+    after = desired.sentinel_config
+    if not before or not after:
         return
-    if olds.get("paused") or news.get("paused"):
+    if previous.paused or desired.paused:
         return
-    numbers = ((config_key, before.get(key), after.get(key)) for key, config_key in _SENTINEL_CONFIG_KEYS.items())
-    changed = [
-        f"{config_key} {int(old)} -> {int(new)}" for config_key, old, new in numbers if old and new and old != new
-    ]
+    numbers = (
+        (config_key, getattr(before, key), getattr(after, key)) for key, config_key in _SENTINEL_CONFIG_KEYS.items()
+    )
+    changed = [f"{config_key} {old} -> {new}" for config_key, old, new in numbers if old != new]
     if changed:
         yield f"reconfigure the Sentinels: {', '.join(changed)}"
 
 
-def describe_access_changes(olds: Props, news: Props) -> Iterator[str]:
-    """Yield a preview line if the members are about to announce other addresses. Takes an assignment's properties.
+def describe_access_changes(previous: AssignmentInputs, desired: AssignmentInputs) -> Iterator[str]:
+    """Yield a preview line if the members are about to announce other addresses.
 
     Pulumi itself lists the changes to the Services.
     """
-    before = _announced_addresses(olds)
-    after = _announced_addresses(news)
-    if before == after or news.get("paused"):
+    before = _announced_addresses(previous)
+    after = _announced_addresses(desired)
+    if before == after or desired.paused:
         return
-    if news.get("sentinel") and olds.get("sentinel"):
+    if desired.sentinel_config and previous.sentinel_config:
         yield f"monitor and replicate through {after}; no failover is possible until the replicas have reconnected"
-    elif not news.get("architecture"):
+    elif desired.cluster is not None:
         yield f"redirect all clients, also those inside Kubernetes, to {after}"
 
 
-def _announced_addresses(props: Props) -> str:
-    access: Props = props.get("access") or {}
-    if str(Member(0, 0)) not in (access.get("services") or ()):
+def _announced_addresses(inputs: AssignmentInputs) -> str:
+    access = inputs.access
+    if access is None or str(Member(0, 0)) not in access.services:
         return "the addresses of the Pods"
-    return f"the {access['type']} Services" + (f" in {access['domain']}" if access.get("domain") else "")
+    return f"the {access.type} Services" + (f" in {access.domain}" if access.domain else "")
 
 
-def planned_moves(olds: Props, news: Props) -> SlotSet:
-    """Return the slots that change shard between the two layouts, or no slots if either layout is unknown."""
-    before, after = _layouts(olds, news)
-    return moved(before, after)
-
-
-def describe_migration(olds: Props, news: Props, size: SlotSizes | None = None, *, migrated: SlotSet = EMPTY) -> str:
+def describe_migration(
+    before: Layout, after: Layout, size: SlotSizes | None = None, *, migrated: SlotSet = EMPTY
+) -> str:
     """Return a preview line for a layout change, or "" if no slot moves.
 
     The line gives the amount of data to migrate, and the old and new slot count of each affected shard.
@@ -142,7 +136,6 @@ def describe_migration(olds: Props, news: Props, size: SlotSizes | None = None, 
         size: The size of the slots that remain to migrate, or None if the servers could not be queried.
         migrated: The planned slots that an interrupted update has already migrated.
     """
-    before, after = _layouts(olds, news)
     slots = moved(before, after)
     if not slots:
         return ""
@@ -179,16 +172,3 @@ def _describe_size(size: SlotSizes) -> str:
     return (
         f"{len(size.sizes):,} of them hold {contents}; the primaries of the other {len(size.unknown):,} did not respond"
     )
-
-
-def has_more_memory(olds: Props, news: Props) -> bool:
-    """Return whether `maxmemory` may increase. Where the spec has none, a LimitRange may have supplied one."""
-    settings = ((props.get("settings") or {}).get("live") or {} for props in (olds, news))
-    old, new = (int(live.get("maxmemory", 0)) for live in settings)
-    return old != new and not 0 < new < old
-
-
-def _layouts(olds: Props, news: Props) -> tuple[Layout, Layout]:
-    if any(not props.get("layout") or is_unknown(props["layout"]) for props in (olds, news)):
-        return (), ()
-    return layout_of(olds["layout"]), layout_of(news["layout"])

@@ -1,16 +1,19 @@
-"""The checks of `Preflight` in one ordered table, which says in which phases each of them runs.
+"""The checks of `Preflight` in their order, with the phases in which each of them runs.
 
 A refusal must come from `Preflight`, because Pulumi writes the instance's other resources as soon as it has passed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from enum import Flag, auto
 from typing import Any, NamedTuple
 
+from valkeyctl.kube.pods.volumes import Claim
 from valkeyctl.operations.auth import secret_distribution
 from valkeyctl.operations.change import Change
+from valkeyctl.operations.observe.surge import has_extra_copy
 from valkeyctl.operations.preflight import (
     checks,
     conflicts,
@@ -23,11 +26,10 @@ from valkeyctl.operations.preflight import (
     prefetch,
     quota,
     storage,
-    temporary,
+    surge,
     tls,
     volumes,
 )
-from valkeyctl.operations.rollout.interim import has_extra_copy
 from valkeyctl.operations.session import reading_once
 
 
@@ -54,7 +56,8 @@ class Check(NamedTuple):
 
 PARTIAL_CHECK, CHECK, CREATE, UPDATE = Phase
 
-CHAIN = (
+#: The checks that the instance exists where the inputs say, and belongs to this stack.
+IDENTITY_CHECKS = (
     Check(immutable.refuse_move, PARTIAL_CHECK | CHECK),
     Check(immutable.refuse_replaced_provider, PARTIAL_CHECK | CHECK),
     Check(immutable.refuse_workload_kind_change, PARTIAL_CHECK | CHECK),
@@ -67,7 +70,9 @@ CHAIN = (
     Check(immutable.refuse_kubernetes_cluster_change, CHECK),
     Check(neighbors.check_selectors, CHECK),
     Check(tls.refuse_issuer_change, CHECK),
-    Check(conflicts.plan_downtime, CHECK),  # Before the checks that `allowDataLoss` can override, and any `as_pause`.
+)
+#: The checks that the change is safe. They depend on whether it has a downtime.
+SAFETY_CHECKS = (
     Check(immutable.refuse_topology_change, CHECK, needs_servers=True),  # Before the volumes, whose fix would not help.
     Check(checks.refuse_orphan_removal, CHECK),  # Before the checks that treat orphaned Pods as missing.
     Check(storage.refuse_mismatch_with_existing, CHECK),
@@ -76,7 +81,7 @@ CHAIN = (
     Check(deleted_claims.warn_of_deleted_claims, CHECK),
     Check(volumes.refuse_stale_claims, CHECK),
     Check(volumes.refuse_unsafe_plans, CHECK),
-    Check(temporary.check_temporary_replicas, CHECK),
+    Check(surge.check_required_surge, CHECK),
     Check(checks.check_source, CHECK, needs_servers=True),
     Check(checks.refuse_unsafe_changes, CHECK, needs_servers=True),
     Check(checks.refuse_downgrade, CHECK, needs_servers=True),
@@ -91,21 +96,31 @@ CHAIN = (
 )
 
 
-def run(phase: Phase, change: Change) -> None:
+class Findings(NamedTuple):
+    """What the checks have observed: further inputs of `Preflight`, and the PVCs that it will mark as outdated."""
+
+    inputs: Mapping[str, Any]
+    has_downtime: bool
+    outdated_claims: Sequence[Claim]
+
+
+def run(phase: Phase, change: Change, rows: Sequence[Check] = (*IDENTITY_CHECKS, *SAFETY_CHECKS)) -> None:
     """Run the checks of one phase, in order. Read-only. Raises the error of the first that fails."""
-    change.is_planning = phase in PARTIAL_CHECK | CHECK
-    for row in CHAIN:
+    for row in rows:
         if phase in row.phases and (change.new.has_servers or not row.needs_servers):
             row.run(change)
 
 
 @reading_once()
-def check(change: Change) -> dict[str, Any] | None:
-    """Run the checks, and return the inputs that they observe, or None after a partial check. Read-only."""
+def check(change: Change) -> Findings | None:
+    """Run the checks, and return what they observe, or None after a partial check. Read-only."""
+    change = replace(change, is_planning=True)
     if change.new.unknown - {"provider_id", "job_templates"}:
         run(PARTIAL_CHECK, change)
         return None
-    run(CHECK, change)
+    run(CHECK, change, IDENTITY_CHECKS)
+    change = conflicts.with_downtime(change)
+    run(CHECK, change, SAFETY_CHECKS)
     observed = {
         "credentials_until_downtime": change.new.credentials_until_downtime,
         "has_extra_copy": change.new.has_servers and has_extra_copy(change.new.api, change.new),
@@ -113,4 +128,8 @@ def check(change: Change) -> dict[str, Any] | None:
         "mutations": pod_templates.find_mutations(change),
         "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),
     }
-    return {key: value for key, value in observed.items() if value}
+    return Findings(
+        inputs={key: value for key, value in observed.items() if value},
+        has_downtime=change.new.credentials_until_downtime is not None,
+        outdated_claims=volumes.replaced_claims(change),
+    )

@@ -34,7 +34,6 @@ from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.preflight.immutable import refuse_fewer_shards, refuse_unsafe
 from valkeyctl.operations.preflight.storage import refuse_without_last_primaries
 from valkeyctl.operations.release import check_release
-from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.rollout.plan import nodes_blocking_downgrade
 from valkeyctl.operations.teardown import read_retained_state
 from valkeyctl.operations.topology.source.reports import current_source
@@ -165,7 +164,8 @@ def refuse_downgrade(change: Change) -> None:
         servers = cluster.servers(new.shards) if cluster else ()
     if servers:
         # The volume of a temporary replica is discarded.
-        newer = nodes_blocking_downgrade(bool(new.storage.size) and not has_temporary_replica(status), servers, desired)
+        are_temporary = bool(status and status.desired and status.desired.has_temporary_replica)
+        newer = nodes_blocking_downgrade(bool(new.storage.size) and not are_temporary, servers, desired)
         if not newer:
             return
         known = sorted({node.version for node in newer})

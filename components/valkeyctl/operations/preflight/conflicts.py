@@ -136,8 +136,8 @@ def _untrusted_ca(new: PreflightInputs, old_secret: str, secret: str) -> Conflic
     return None
 
 
-def plan_downtime(change: Change) -> None:
-    """Preview the downtime that the change needs, if any, and set `credentials_until_downtime` for it. Read-only.
+def with_downtime(change: Change) -> Change:
+    """Return the change, with `credentials_until_downtime` if it needs a downtime, and preview that. Read-only.
 
     Raises like `find_conflict` and `require_downtime`.
     """
@@ -145,14 +145,14 @@ def plan_downtime(change: Change) -> None:
     pods = read_existing_pods(new)
     conflict = find_conflict(new, pods)
     if conflict is None:
-        return
+        return change
     require_downtime(change, pods, conflict)
     change.engine.log_planned(
         f"accept DOWNTIME because `allowDowntime` is set: pause and resume the instance to {conflict.change}. "
         f"No client is served during the restart of its {pluralize(len(pods.own), 'Pod')} and the loading of the data",
         warn=True,
     )
-    change.new = replace(new, credentials_until_downtime=pods.credentials(new.credentials))
+    return replace(change, new=replace(new, credentials_until_downtime=pods.credentials(new.credentials)))
 
 
 def require_downtime(change: Change, pods: ExistingPods, conflict: Conflict) -> None:

@@ -21,8 +21,8 @@ from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of
 from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_architecture
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.change import Change, PreflightInputs
+from valkeyctl.operations.preflight.surge import foreseen_plan
 from valkeyctl.operations.props import Props, is_unknown
-from valkeyctl.operations.resize.plan import replaces_running_pods
 from valkeyctl.operations.session import api_server_of
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 
@@ -81,7 +81,7 @@ def refuse_unsafe(change: Change, live: InstanceStatus | None, *, runs: bool = T
     involves_pause = was_paused or new.paused
     was_ready = live is None or live.formed
     if runs and was_ready and not involves_pause:
-        _refuse_lost_copies(old, new)
+        _refuse_lost_copies(change)
     if before is not None and involves_pause:
         _refuse_resize_around_pause(before, new, live)
     if was_paused:
@@ -151,8 +151,10 @@ def _monitored_addresses(inputs: PreflightInputs) -> Mapping[str, tuple[object, 
     }
 
 
-def _refuse_lost_copies(old: PreflightInputs, new: PreflightInputs) -> None:
+def _refuse_lost_copies(change: Change) -> None:
     """Refuse to replace Pods that hold the only copy of their data in memory, unless `allowDataLoss` is set."""
+    old = change.old
+    new = change.new
     before = old.workload_revision
     after = new.workload_revision
     # Persistence that this update enables does not count: a server may be replaced before it has written anything.
@@ -162,7 +164,7 @@ def _refuse_lost_copies(old: PreflightInputs, new: PreflightInputs) -> None:
     if not replaces_pods or persisted or has_replica or new.allow_data_loss:
         return
     # If the resize fails later, the rollout refuses to replace such a Pod.
-    if differs_only_in_size(before, after) and not replaces_running_pods(new, new.discovery()):
+    if differs_only_in_size(before, after) and not any(pod.server_running for pod in foreseen_plan(change).replaced):
         return
     raise ChangeRefusedError(
         "this change replaces all Pods and would lose all data",

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.model import Member, join_names, one_line
 from valkeyctl.kube.labels import FAILOVER, REPLICA
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.pause import describe_pause
-from valkeyctl.operations.preflight import lost, prefetch, storage, temporary, volumes
+from valkeyctl.operations.preflight import lost, prefetch, storage, surge, volumes
 from valkeyctl.operations.scale_in.replicas import preview_scale_in
 from valkeyctl.operations.session import reading_once
 
@@ -45,11 +45,18 @@ def preview(change: Change) -> bool:
             change.engine.log_planned(_RECREATE_LOST, warn=True)
     for line in (*changes, *pending):
         change.engine.log_planned(line)
-    return is_lost or bool(pending)
+    return is_lost or bool(pending) or _has_trial(change)
+
+
+def _has_trial(change: Change) -> bool:
+    """Return whether the room for temporary replicas must be tried out. The assignment previews them."""
+    with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
+        return bool(surge.temporary_replicas(change))
+    return False
 
 
 def _preview_volumes(change: Change) -> list[str]:
-    """Return the preview lines for the temporary replicas, and for the volumes to replace or resize."""
+    """Return the preview lines for the volumes to replace or resize."""
     with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
         plans = volumes.plan_volumes(change)
         outdated = {claim for plan in plans for claim in plan.outdated}
@@ -57,7 +64,6 @@ def _preview_volumes(change: Change) -> list[str]:
         lines = (
             *(plan.describe() for plan in plans),
             *(f"resize {line}" for line in storage.describe_resizes(resizes)),
-            temporary.describe_temporary_replicas(temporary.temporary_replicas(change)),
         )
         return list(filter(None, lines))
     return []

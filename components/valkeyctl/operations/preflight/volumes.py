@@ -102,6 +102,11 @@ def plan_volumes(change: Change) -> Sequence[VolumePlan]:
     return list(plans.values())
 
 
+def replaced_claims(change: Change) -> list[Claim]:
+    """Return the servers' PVCs that the rollout replaces. Raises like `plan_volumes`."""
+    return [claim for plan in plan_volumes(change) if plan.holds_data for claim in plan.replaced]
+
+
 def _plan_spec_changes(change: Change) -> list[VolumePlan]:
     """Return the plans for changes of `persistence`. Sends no request if the storage is unchanged."""
     new = change.new

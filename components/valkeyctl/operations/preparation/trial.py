@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from valkeyctl.operations.change import Change
 from valkeyctl.operations.pods.trial import Trial, replica_pod, run_at_once, volume_pod
-from valkeyctl.operations.preflight.temporary import temporary_replicas
+from valkeyctl.operations.preflight.surge import temporary_replicas
 from valkeyctl.operations.preflight.volumes import plan_volumes
-from valkeyctl.operations.rollout.interim import IN_PLACE_REMEDY
+from valkeyctl.operations.rollout.surge import IN_PLACE_REMEDY
 
 
 def run_trials(change: Change) -> None:

@@ -88,10 +88,11 @@ class Resizer:
             self.operation.warn(line)
 
     def _resize(self, resizes: Sequence[Resize]) -> None:
-        self._obstacles.update(self._free_memory(resizes))
+        too_large = self._free_memory(resizes)
+        self._obstacles.update(too_large)
         pending: list[Resize] = []
         for resize in resizes:
-            if resize.pod.member in self._obstacles:
+            if resize.pod.member in too_large:
                 continue
             self.operation.check_interrupted()
             mark_resizing(self.discovery.api, resize.pod)

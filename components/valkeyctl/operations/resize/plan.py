@@ -6,7 +6,7 @@ The preflight checks, the preview and the update share `plan_resize`. Nothing he
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.memory_budget import MemoryBudget
@@ -26,9 +26,8 @@ from valkeyctl.kube.pods.size import (
     size_of,
     without_size,
 )
-from valkeyctl.kube.pods.state import NODE_LOST, PodState, read_pod_states
+from valkeyctl.kube.pods.state import NODE_LOST, PodState
 from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
-from valkeyctl.operations.change import PreflightInputs
 from valkeyctl.operations.memory.limits import format_limit, is_lower, limits_of
 from valkeyctl.operations.memory.servers import ServerMemory
 from valkeyctl.operations.rollout.model import Pods
@@ -61,22 +60,28 @@ class ResizePlan:
     resizes: Mapping[Member, Resize] = field(default_factory=dict[Member, Resize])
     obstacles: Mapping[Member, str] = field(default_factory=dict[Member, str])
 
+    @property
+    def updated(self) -> set[Member]:
+        """The members whose Pods are up to date after their resize."""
+        return {member for member, resize in self.resizes.items() if not resize.stays_outdated}
+
     def remaining(self, pods: Pods) -> Pods:
         """Return the Pods as the rollout finds them after the resizes."""
-        return {member: replace(pod, outdated=False) if member in self.resizes else pod for member, pod in pods.items()}
+        return {**pods, **{member: replace(pods[member], outdated=False) for member in self.updated}}
 
     def preview(self) -> tuple[str, ...]:
         """Return the preview lines."""
-        fallbacks = describe_obstacles(self.obstacles)
-        if not self.resizes:
-            return fallbacks
-        shrinks = any(resize.lower_limit for resize in self.resizes.values())
-        condition = "its server cannot free enough memory" if shrinks else "its Kubernetes node has no room"
-        line = (
-            f"resize {name_members(self.resizes)} in place, without a restart or a switchover; "
-            f"a Pod is replaced instead if {condition}"
-        )
-        return (line, *fallbacks)
+        lines: list[str] = []
+        if self.updated:
+            shrinks = any(resize.lower_limit for resize in self.resizes.values())
+            condition = "its server cannot free enough memory" if shrinks else "its Kubernetes node has no room"
+            lines.append(
+                f"resize {name_members(self.updated)} in place, without a restart or a switchover; "
+                f"a Pod is replaced instead if {condition}"
+            )
+        if growing := self.resizes.keys() - self.updated:
+            lines.append(f"raise the memory limit of {name_members(growing)} in place, before the first full sync")
+        return (*lines, *describe_obstacles(self.obstacles))
 
 
 def name_members(members: Iterable[Member]) -> str:
@@ -104,30 +109,42 @@ def _is_running(pod: PodState) -> bool:
     return pod.server_running and not pod.terminating and pod.reason != NODE_LOST
 
 
-def plan_headroom(discovery: MemberDiscovery, pods: Iterable[PodState], revision: str) -> dict[Member, Resize]:
-    """Return the resizes that give the higher memory limit of `revision` to the Pods that a stuck rollout has left.
+def plan_headroom(
+    discovery: MemberDiscovery, pods: Iterable[PodState], revision: str, size: Size
+) -> dict[Member, Resize]:
+    """Return the resizes that give the higher memory limit of `revision` to `pods`, which a rollout replaces later.
 
-    A primary is replaced last, but needs that memory to serve the full syncs before. Sends no request unless the shard
-    of such a Pod has a running server that is not Ready. Raises KubeError.
+    A primary is replaced last, but needs that memory to serve the full syncs before. Omits the Pods of a shard whose
+    dry run fails. `size` is as for `plan_resize`. Raises KubeError.
     """
-    running = [pod for pod in pods if _is_running(pod) and pod.template_revision == revision]
-    outdated = [pod for pod in running if pod.revision != revision and not needs_only_resize(pod, revision)]
-    waiting_shards = {pod.member.shard for pod in running if not pod.ready}
-    if not any(pod.member.shard in waiting_shards for pod in outdated):
-        return {}
+    outdated = [pod for pod in pods if _is_running(pod) and pod.revision != revision]
+    resizes: dict[Member, Resize] = {}
+    refusals: dict[str, str] = {}
+    for resize in _resizes_of(discovery, outdated, revision, size):
+        pod = resize.pod
+        limit = memory_limit_of(resize.size)
+        grows = limit is not None and is_lower(limits_of(resize.manifest).actual, limit)
+        if not grows or pod.workload_kind is WorkloadKind.DEPLOYMENT or _needs_restart(resize.manifest):
+            continue
+        memory = {kind: {"memory": amounts["memory"]} for kind, amounts in resize.size.items()}
+        if pod.workload not in refusals:
+            refusals[pod.workload] = request_size(discovery.api, pod, memory, dry_run=True)
+        if not refusals[pod.workload]:
+            resizes[pod.member] = replace(resize, size=memory, stays_outdated=True)
+    return resizes
+
+
+def _resizes_of(discovery: MemberDiscovery, pods: Collection[PodState], revision: str, size: Size) -> Iterator[Resize]:
+    """Yield the resize of each Pod that still exists to the size of `revision`."""
+    if not pods:
+        return
     manifests = {pod["metadata"]["uid"]: pod for pod in discovery.pods()}
     workloads = {name_of(workload): workload for workload in discovery.workloads()}
-    resizes: dict[Member, Resize] = {}
-    for pod in outdated:
-        if pod.uid not in manifests or pod.workload not in workloads or pod.workload_kind is WorkloadKind.DEPLOYMENT:
-            continue
-        manifest = manifests[pod.uid]
-        wanted = size_of(server_container(template_of(workloads[pod.workload])))
-        limit = memory_limit_of(wanted)
-        if limit and is_lower(limits_of(manifest).actual, limit) and not _needs_restart(manifest):
-            size = {kind: {"memory": amounts["memory"]} for kind, amounts in wanted.items()}
-            resizes[pod.member] = Resize(pod, manifest, workloads[pod.workload], size, stays_outdated=True)
-    return resizes
+    for pod in pods:
+        if pod.uid in manifests and pod.workload in workloads:
+            template = template_of(workloads[pod.workload])
+            admitted = size_of(server_container(template)) if revision_of(template) == revision else size
+            yield Resize(pod, manifests[pod.uid], workloads[pod.workload], admitted)
 
 
 def plan_resize(discovery: MemberDiscovery, pods: Iterable[PodState], revision: str, size: Size) -> ResizePlan:
@@ -137,19 +154,11 @@ def plan_resize(discovery: MemberDiscovery, pods: Iterable[PodState], revision: 
     request unless a Pod `needs_only_resize`.
     """
     candidates = [pod for pod in pods if needs_only_resize(pod, revision)]
-    if not candidates:
-        return ResizePlan()
-    manifests = {pod["metadata"]["uid"]: pod for pod in discovery.pods()}
-    workloads = {name_of(workload): workload for workload in discovery.workloads()}
     resizes: dict[Member, Resize] = {}
     obstacles: dict[Member, str] = {}
     by_origin: dict[str, str] = {}
-    for pod in candidates:
-        if pod.uid not in manifests or pod.workload not in workloads:
-            continue
-        template = template_of(workloads[pod.workload])
-        admitted = size_of(server_container(template)) if revision_of(template) == revision else size
-        resize = Resize(pod, manifests[pod.uid], workloads[pod.workload], admitted)
+    for resize in _resizes_of(discovery, candidates, revision, size):
+        pod = resize.pod
         origin = resize.manifest["metadata"]["labels"].get(CONTROLLER_REVISION_LABEL, "")
         if origin not in by_origin:
             by_origin[origin] = _find_obstacle(discovery.api, resize, origin)
@@ -158,15 +167,6 @@ def plan_resize(discovery: MemberDiscovery, pods: Iterable[PodState], revision: 
         else:
             resizes[pod.member] = resize
     return ResizePlan(resizes, obstacles)
-
-
-def replaces_running_pods(new: PreflightInputs, members: Iterable[Member]) -> bool:
-    """Return whether the new Pod template stops the server of one of these members. Raises KubeError."""
-    pods = read_pod_states(new.discovery, members)
-    outdated = [pod for pod in pods if pod.server_running and pod.revision != new.workload_revision]
-    template = dict(new.pod_templates[0].template) if new.pod_templates else {}
-    plan = plan_resize(new.discovery, outdated, new.workload_revision, size_of(server_container(template)))
-    return len(plan.resizes) < len(outdated)
 
 
 def _find_obstacle(api: Api, resize: Resize, origin: str) -> str:
@@ -186,7 +186,8 @@ def _find_obstacle(api: Api, resize: Resize, origin: str) -> str:
 
 def _template_obstacle(original: Object, resize: Resize) -> str:
     """Compare the template that the Pod has with the new one. The revisions do not show a manual edit."""
-    if without_size(original)["spec"] != without_size(template_of(resize.workload))["spec"]:
+    before, after = (without_size(template) for template in (original, template_of(resize.workload)))
+    if before["spec"] != after["spec"] or before["metadata"].get("labels") != after["metadata"].get("labels"):
         return "the StatefulSet's template differs in more than the size"
     # Kubernetes cannot remove a value, so a resize that adds one could not be reverted.
     if names := amounts_of(size_of(server_container(original))).keys() ^ amounts_of(resize.size).keys():

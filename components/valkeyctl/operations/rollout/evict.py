@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -25,9 +25,9 @@ from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporte
 from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.pods.repair import label_temporary_pods
 from valkeyctl.operations.pods.watch import PodStartDeadline, has_failing_sidecar
-from valkeyctl.operations.rollout.extra_copy import RoomWatch
 from valkeyctl.operations.rollout.model import ObservedInstance, Replace, rollout_pods
-from valkeyctl.operations.rollout.stranded import StrandedPodRemover, stranded_members
+from valkeyctl.operations.rollout.stranded import stranded_members
+from valkeyctl.operations.rollout.surge import RoomWatch
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import Session
 
@@ -118,6 +118,27 @@ class Evictor:
             self.operation.progress(f"waiting to evict Pod {pod.pod}: {reason}")
 
 
+@dataclass
+class StrandedPodRemover:
+    """The remover of stranded Pods during one update."""
+
+    api: Api
+    operation: Operation
+    _deleted_uids: set[str] = field(default_factory=set[str])
+
+    def remove(self, pods: Iterable[PodState]) -> list[CompletedStep]:
+        """Force-delete each Pod once, although a finalizer may keep it, and return the steps. Raises KubeError."""
+        steps: list[CompletedStep] = []
+        for pod in pods:
+            if pod.uid in self._deleted_uids:
+                continue
+            self.operation.check_interrupted()
+            delete_pod(self.api, pod.namespace, pod.pod, uid=pod.uid, force=True)
+            self._deleted_uids.add(pod.uid)
+            steps.append(CompletedStep(f"force-deleted Pod {pod.pod}: {pod.message}", frozenset({pod.member.shard})))
+        return steps
+
+
 def is_refused_by(reason: str, budget: str, *, or_shard: bool = True) -> bool:
     """Return whether the eviction error `reason` names the PodDisruptionBudget `budget`.
 
@@ -163,7 +184,9 @@ class PodReplacer:
         self._dns = DnsExpiry(self.reporter.deadline)
         desired = self.session.desired
         self.room = RoomWatch(desired)
-        self._volumes = VolumeReplacer(self.discovery, desired.volumes, self.operation, desired.temporary_members)
+        self._volumes = VolumeReplacer(
+            self.discovery, desired.volumes, self.operation, temporary=desired.temporary_members
+        )
 
     @property
     def outdated(self) -> list[PodState]:
@@ -228,7 +251,7 @@ class PodReplacer:
             self.refresh(if_older_than_s=_POD_CACHE_S)
 
     def wait_for_controller(self) -> None:
-        """Wait until the workloads' controller has observed the latest templates, then read the Pods.
+        """Wait until the workloads' controller has observed the latest templates. Read-only.
 
         Outdated Pods cannot be identified before that. Raises BlockedError after `CONTROLLER_TIMEOUT_S` seconds or at
         the deadline.
@@ -246,6 +269,10 @@ class PodReplacer:
                 cause="status.observedGeneration is behind metadata.generation",
                 remedy="Check that kube-controller-manager is running.",
             )
+
+    def begin(self) -> None:
+        """Read the Pods for the first time in a stage. Raises like `wait_for_controller` and `refresh`."""
+        self.wait_for_controller()
         path = path_of("v1", "configmaps", self.ref.namespace, config_name(self.ref.instance))
         self._config_changed_at = _last_changed_at(self.api.find(path) or {})
         self.refresh()

@@ -10,12 +10,12 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Generic, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.cluster.steps import Action
-from valkeyctl.dataplane.errors import BlockedError, MigrationRefusedError
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.placement.primaries import with_protected_majority, with_spread_primaries
@@ -31,7 +31,7 @@ from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.pods.watch import SidecarWatch
 from valkeyctl.operations.primary.switchover import GroupLoop
-from valkeyctl.operations.rollout.canary import CANARY_POLL_S, Canary, migration_waits_for_code
+from valkeyctl.operations.rollout.canary import CANARY_POLL_S, Canary
 from valkeyctl.operations.rollout.evict import EVICTION_RETRY_S, PodReplacer
 from valkeyctl.operations.rollout.model import (
     POLL_S,
@@ -198,7 +198,7 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
         The primary moves only as the rollout needs; the caller places it afterward. Idempotent and resumable. Raises
         BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
         """
-        self._replacer.wait_for_controller()
+        self._replacer.begin()
         return self._replace_outdated_pods()
 
     def _pending_failover(self) -> str:
@@ -232,8 +232,15 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
 
 
 ClusterPlanner = Callable[[Spec, View], Plan[Action]]
-ReconcileCluster = Callable[[Spec, ClusterPlanner, float], View]
-"""A function that reconciles the cluster to a Spec with the given planner, within a timeout in seconds."""
+
+
+class ClusterLoop(Protocol):
+    """The reconcile loop of a cluster within one update."""
+
+    def run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
+        """Reconcile until `decide` returns Done, for at most `timeout_s` seconds, and return the last observation."""
+        ...
+
 
 SWITCHOVER_TIMEOUT_S = 60.0
 """Seconds allowed for one `CLUSTER FAILOVER`, including the wait for an eligible replica."""
@@ -245,51 +252,55 @@ _NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does 
 
 
 class ClusterRollout(Rollout[Spec, View, Action]):
-    """The rolling update of a cluster, followed by the placement of its primaries."""
+    """The rolling update of a cluster, its slot migration, and the placement of its primaries.
+
+    Each is idempotent and resumable, and raises BlockedError, DeadlineExceededError, KubeError, or the errors of the
+    operation.
+    """
 
     def __init__(
-        self, session: ClusterSession, options: RolloutOptions, replacer: PodReplacer, reconcile: ReconcileCluster
+        self, session: ClusterSession, options: RolloutOptions, replacer: PodReplacer, loop: ClusterLoop
     ) -> None:
         super().__init__(replacer, options)
         self._session = session
-        self._reconcile_to = reconcile
-        self._migration_postponed = False
+        self._loop = loop
+        self._keeps_slots = False
 
-    def run(self, *, postpone_migration: bool = False) -> View:
-        """Reconcile the cluster, replace all outdated Pods, and return the final observed state.
+    def replace_pods(self) -> None:
+        """Replace all outdated Pods, while every shard keeps its slots."""
+        self._keeps_slots = True
+        self._replacer.begin()
+        self._replace_outdated_pods()
+        self._keeps_slots = False
 
-        Idempotent and resumable. `postpone_migration` postpones slot migration until the Pods are replaced, for slots
-        that need the larger memory of the new Pods. The Pods are also replaced first if a key is too large for the old
-        ones. Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
+    def migrate_slots(self) -> None:
+        """Reconcile the cluster to its layout. Only an outdated Pod that holds this up is replaced.
+
+        Also raises MigrationRefusedError, if a key is too large for the running servers.
         """
-        self._replacer.wait_for_controller()
-        has_untried_code = migration_waits_for_code(self._session, self._replacer.pods)
-        try:
-            view = self._roll_out(pods_first=postpone_migration or has_untried_code)
-        except MigrationRefusedError:
-            if self._migration_postponed or not self._replacer.outdated:
-                raise
-            view = self._roll_out(pods_first=True)
+        replacer = self._replacer
+        replacer.begin()
+        spec = self._current_spec()
+        for _ in Poll("the slot migration", replacer.reporter.deadline, POLL_S):
+            view = self._reconcile(self.plan_pass)
+            if not replacer.outdated or isinstance(self._plan(spec, view), Done):
+                return
+            replacer.refresh()
+            self._execute(self._next_step(spec, view), view)
+        raise replacer.timeout_error("slots remain to migrate")
+
+    def run(self) -> View:
+        """Repair whatever still differs from the spec, place the primaries, and return the final observed state."""
+        self._replacer.begin()
+        view = self._replace_outdated_pods()
         self._replacer.pause_deployments()
         return self._place_primaries(view)
 
-    @property
-    def has_pending_work(self) -> bool:
-        """Return whether Pod replacements or postponed slot migrations remain."""
-        return self._migration_postponed or bool(self._replacer.outdated)
-
-    def _roll_out(self, *, pods_first: bool) -> View:
-        if pods_first and self._replacer.outdated:
-            self._migration_postponed = True
-            self._replace_outdated_pods()
-            self._migration_postponed = False
-        return self._replace_outdated_pods()
-
     def _current_spec(self) -> Spec:
-        return replace(self._session.spec, primaries={}, keep_slots=self._migration_postponed)
+        return replace(self._session.spec, primaries={}, keep_slots=self._keeps_slots)
 
     def _reconcile(self, planner: ClusterPlanner) -> View:
-        return self._reconcile_to(self._current_spec(), planner, float("inf"))
+        return self._loop.run_loop(self._current_spec(), planner, float("inf"))
 
     def _plan(self, spec: Spec, view: View) -> Plan[Action]:
         return plan(defer_migration_until_upgraded(spec, view, outdated=bool(self._replacer.outdated)), view)
@@ -299,7 +310,7 @@ class ClusterRollout(Rollout[Spec, View, Action]):
 
     def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002 - observes again
         timeout_s = SWITCHOVER_TIMEOUT_S + (len(primaries) - 1) * EXTRA_SWITCHOVER_S
-        self._reconcile_to(replace(self._current_spec(), primaries=dict(primaries)), _SwitchoverPlanner(), timeout_s)
+        self._loop.run_loop(replace(self._current_spec(), primaries=dict(primaries)), _SwitchoverPlanner(), timeout_s)
 
     def _place_primaries(self, view: View) -> View:
         """Switch primaries over to their final members, based on where the Pods run after the rollout.
@@ -319,7 +330,7 @@ class ClusterRollout(Rollout[Spec, View, Action]):
             if not is_new:
                 serving = {member for member, node in view.nodes.items() if node.role is Role.PRIMARY}
                 replacer.await_dns(_members(spec.primaries) - serving)
-            view = self._reconcile_to(spec, plan, float("inf"))
+            view = self._loop.run_loop(spec, plan, float("inf"))
         return view
 
 

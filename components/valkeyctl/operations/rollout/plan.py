@@ -315,7 +315,7 @@ def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str
     if defer_migration_until_upgraded(spec, view, outdated=True).keep_slots:
         return True
     adds_shard = any(
-        slots and not any(member in pods and pods[member].exists for member in spec.shard_members(shard))
+        slots and not any(member in view.nodes for member in spec.shard_members(shard))
         for shard, slots in enumerate(spec.layout)
     )
     other_versions = {minor_version(node.version) for node in view.nodes.values()} - {minor_version(version)}

@@ -27,19 +27,18 @@ from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.state import SCALED_DOWN, PodState
 from valkeyctl.kube.pods.workloads import is_observed, replicas_of, scale
 from valkeyctl.kube.records.desired_state import SecretReference
-from valkeyctl.kube.records.serialization import decode
-from valkeyctl.kube.records.storage import Storage
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
+from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites, PlannedTemplates
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, PulumiOperation
 from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.pods.repair import restore_selector_labels
 from valkeyctl.operations.pods.watch import PodStartDeadline, SidecarWatch, has_failing_sidecar
-from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
+from valkeyctl.operations.props import Props, SentinelInputs, decode_props
 from valkeyctl.operations.rollout.canary import Canary
-from valkeyctl.operations.rollout.evict import Evictor, describe_replacement, is_refused_by
+from valkeyctl.operations.rollout.evict import Evictor, StrandedPodRemover, describe_replacement, is_refused_by
 from valkeyctl.operations.rollout.model import Await, Finished, Replace, awaits_lower_pod, rollout_pods
 from valkeyctl.operations.rollout.plan import describe_image_drift
 from valkeyctl.operations.rollout.sentinel_plan import (
@@ -49,7 +48,6 @@ from valkeyctl.operations.rollout.sentinel_plan import (
     unhealthy_names,
 )
 from valkeyctl.operations.rollout.stranded import (
-    StrandedPodRemover,
     describe_stranded,
     may_be_stranded,
     stranded_sentinels,
@@ -134,7 +132,7 @@ _POLL_S = 0.3
 class SentinelSet:
     """The desired state of a `SentinelMonitor`. `ref.credentials` locates the operator's password for the Sentinels."""
 
-    ref: InstanceRef
+    ref: SentinelInputs
     discovery: SentinelDiscovery
     replicas: int
     timeout_s: float
@@ -156,17 +154,15 @@ class SentinelSet:
 
 def sentinel_set_of(props: Props, operation: Operation = SILENT) -> SentinelSet:
     """Return the Sentinel set that a resource's properties describe."""
-    ref = instance_ref_of(props)
-    api = kube_client(ref, retry_s=API_RETRY_S)
-    discovery = SentinelDiscovery(api, ref.namespace, str(props["set_name"]), int(props.get("port") or SENTINEL_PORT))
-    storage = decode(Storage, props["volumes"]) if props.get("volumes") else None
-    replicas = int(props["replicas"])
-    timeout_s = float(props.get("timeout_s") or 600)
-    return SentinelSet(ref, discovery, replicas, timeout_s, VolumeReplacer(discovery, storage, operation))
+    inputs = decode_props(SentinelInputs, {"port": SENTINEL_PORT, **props})
+    api = kube_client(inputs, retry_s=API_RETRY_S)
+    discovery = SentinelDiscovery(api, inputs.namespace, inputs.set_name, inputs.port)
+    volumes = VolumeReplacer(discovery, inputs.volumes, operation)
+    return SentinelSet(inputs, discovery, inputs.replicas, inputs.timeout_s, volumes)
 
 
 @reading_once()
-def preview_sentinel_rollout(props: Props) -> list[str]:
+def preview_sentinel_rollout(props: Props, templates: PlannedTemplates | None = None) -> list[str]:
     """Return preview lines for the Sentinel Pods to relabel or replace, as far as they can be observed."""
     if props.get("paused"):
         return []
@@ -186,7 +182,10 @@ def preview_sentinel_rollout(props: Props) -> list[str]:
             with sentinels.connect() as connections:
                 reports, _ = connections.query()
             lines += describe_stranded(stranded_sentinels(pods, reports))
-        planned = rollout_pods(pods, revision=str(props.get("workload_revision") or ""))
+        pending = PendingWrites(sentinels.ref.workload_revision, templates or {})
+        if pending.has_unknown_template(sentinels.discovery):
+            lines.append(UNKNOWN_ROLLOUT)
+        planned = pending.applied_to(pods, sentinels.discovery)
         if outdated := [member for member, pod in planned.items() if pod.needs_replacement]:
             order = _describe_order(outdated, ascending=any(awaits_lower_pod(pod, planned) for pod in pods))
             return [*lines, *describe_image_drift(planned), f"replace Sentinels: {order}"]

@@ -7,15 +7,10 @@ has no volume, does not respond, and others have taken its place.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import majority
-from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.pods.eviction import delete_pod
 from valkeyctl.kube.pods.state import NODE_LOST, PodState
 from valkeyctl.operations.rollout.model import ObservedInstance, Pods, copy_flaw
 
@@ -54,24 +49,3 @@ def stranded_sentinels(pods: Collection[PodState], responding: Collection[Member
 def describe_stranded(pods: Iterable[PodState]) -> list[str]:
     """Return one preview line for each stranded Pod."""
     return [f"force-delete and replace Pod {pod.pod}: {pod.message}" for pod in pods]
-
-
-@dataclass
-class StrandedPodRemover:
-    """The remover of stranded Pods during one update."""
-
-    api: Api
-    operation: Operation
-    _deleted_uids: set[str] = field(default_factory=set[str])
-
-    def remove(self, pods: Iterable[PodState]) -> list[CompletedStep]:
-        """Force-delete each Pod once, although a finalizer may keep it, and return the steps. Raises KubeError."""
-        steps: list[CompletedStep] = []
-        for pod in pods:
-            if pod.uid in self._deleted_uids:
-                continue
-            self.operation.check_interrupted()
-            delete_pod(self.api, pod.namespace, pod.pod, uid=pod.uid, force=True)
-            self._deleted_uids.add(pod.uid)
-            steps.append(CompletedStep(f"force-deleted Pod {pod.pod}: {pod.message}", frozenset({pod.member.shard})))
-        return steps

@@ -36,7 +36,6 @@ from valkeyctl.operations.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.primary.switchover import GroupLoop, SwitchoverStrategy
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
 from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
-from valkeyctl.operations.rollout.interim import has_extra_copy, has_temporary_replica
 from valkeyctl.operations.rollout.model import (
     ObservedCluster,
     ObservedGroup,
@@ -65,10 +64,7 @@ def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0
     status = read_status(api, ref.namespace, ref.instance)
     if status is None or not status.formed or status.destroying:
         return ()
-    # Agents can write the status, so the published state must agree.
-    if has_temporary_replica(status) and (state := read_published_state(api, ref)) and state.has_temporary_replica:
-        return ()
-    if has_extra_copy(api, ref):
+    if (published := read_published_state(api, ref)) and published.temporary_members:
         return ()
     sizes = shard_sizes(ref, MemberDiscovery(api, ref.namespace, ref.instance))
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]

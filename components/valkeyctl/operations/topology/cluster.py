@@ -46,15 +46,15 @@ from valkeyctl.kube.pods.state import PodState, mark_members_without_data
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.memory.limits import settings_by_shard
+from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.output.progress import Health
+from valkeyctl.operations.plan.model import PendingMigration, Shape
+from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.pods.repair import drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.pods.watch import check_overloaded
 from valkeyctl.operations.props import Props, endpoint_outputs
-from valkeyctl.operations.resize.plan import plan_resize
 from valkeyctl.operations.rollout.canary import migration_waits_for_code
 from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout, with_placed_primaries
-from valkeyctl.operations.rollout.extra_copy import preview_extra_copy
-from valkeyctl.operations.rollout.interim import with_extra_copy
 from valkeyctl.operations.rollout.model import (
     ObservedCluster,
     Pods,
@@ -63,7 +63,6 @@ from valkeyctl.operations.rollout.model import (
     rollout_pods,
 )
 from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
-from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
 from valkeyctl.operations.updater import (
     DriftQuery,
@@ -116,17 +115,16 @@ class ClusterTopology(Topology):
             **({"layout": describe_layout(health.layout)} if any(health.layout) else {}),
         }
 
-    def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:  # noqa: ARG002
+    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:  # noqa: ARG002
         """Compare the cluster with the desired state, and estimate the slot migration."""
-        session = self.connect(kube_client(self.desired.ref), formed=query.formed)
+        current = self.with_shape(Shape(pods.state.surge))
+        session = current.connect(kube_client(self.desired.ref), formed=query.formed)
         endpoints = session.discovery()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
-        volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
-        pod_states = volumes.read_pods(session.spec.members)
-        resize = plan_resize(session.discovery, pod_states, self.desired.workload_revision, self.desired.size)
-        pods = resize.remaining(rollout_pods(pod_states, revision=query.revision))
-        outdated = any(pod.needs_replacement for pod in pods.values())
-        spec = with_placed_primaries(session, view, pod_states, is_update=query.spec_changed and not outdated)
+        pending = _pending_migration(session, view, pods.after_resize)
+        update = plan_update(self.desired, replace(pods.state, migration=pending))
+        outdated = any(pod.needs_replacement for pod in pods.after_resize.values())
+        spec = with_placed_primaries(session, view, pods.live, is_update=query.spec_changed and not outdated)
         planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
         drained: list[Object] = []
         if isinstance(planned, Done) and spec.leaving:
@@ -134,41 +132,30 @@ class ClusterTopology(Topology):
                 drained = drained_workloads(session.discovery, ClusterState(spec, view), unreachable_after_s=0.0)
         repairs = [
             *(f"scale {kind_of(item)} {name_of(item)} to 0: its shard has been removed" for item in drained),
-            *volumes.preview(pod_states),
+            *pods.repairs,
         ]
-        migration, lacks_memory_now = _estimate_migration(session, view, endpoints, query.moving)
-        # As in the update itself: memory that the running servers lack arrives with their new Pods.
-        awaits_memory = outdated and self.desired.maxmemory_raised and lacks_memory_now
+        migration = _estimate_migration(session, view, endpoints, query.moving)
         # A misplaced primary is pending work, but does not make the cluster unhealthy.
         health = report(replace(spec, primaries={}), view)
-        tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
+        tolerance = ToleranceCheck(session.api, session.ref.namespace, current.desired)
         data_loss = data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view))
         shown = planned.actions if isinstance(planned, Steps) and not query.spec_changed else ()
         return Observation(
-            up_to_date=isinstance(planned, Done) and not (outdated or resize.resizes or repairs),
+            up_to_date=isinstance(planned, Done) and update.only_reconciles and not repairs,
             todo=(*_plan_lines(planned, migration), *map(PlanLine, repairs)),
-            resize=resize.preview(),
-            rollout=self._preview_rollout(session.api, spec, view, pods, formed=query.formed),
+            plan=update,
+            resize=pods.resize.preview(),
+            rollout=preview_rollout(
+                ObservedCluster(spec, view, current.desired.extra_members),
+                pods.after_resize,
+                self.with_shape(Shape(update.surge.total)).rollout_options.parallel_shards,
+                adds_replica=update.surge.total > 0,
+            ),
             data_loss=data_loss,
             promotion=describe_forced_steps(spec, view, shown, is_loss_shown=data_loss is not None),
-            migration=replace(
-                migration,
-                after_rollout=awaits_memory
-                or migration_waits_for_code(session, pod_states)
-                or migration_waits_for_rollout(spec, view, pods, self.desired.version),
-            ),
-            outputs=self.outputs(health, pod_states),
-            tolerance=tolerance.conditions(health.phase, health.primaries, pod_states),
-        )
-
-    def _preview_rollout(self, api: Api, spec: Spec, view: View, pods: Pods, *, formed: bool) -> tuple[str, ...]:
-        extra = preview_extra_copy(self.desired, api, pods.values(), formed=formed)
-        during = replace(self, desired=with_extra_copy(self.desired)) if extra.is_added else self
-        return extra.lines + preview_rollout(
-            ObservedCluster(spec, view, self.desired.extra_members),
-            pods,
-            during.rollout_options.parallel_shards,
-            adds_replica=self.desired.may_add_replica and formed,
+            migration=migration,
+            outputs=self.outputs(health, pods.live),
+            tolerance=tolerance.conditions(health.phase, health.primaries, pods.live),
         )
 
     def start_update(self, context: UpdateContext) -> ClusterUpdater:
@@ -215,20 +202,37 @@ def _plan_lines(planned: ClusterPlan, migration: MigrationEstimate) -> tuple[Pla
     return (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
 
 
+def _pending_migration(session: ClusterSession, view: View, pods: Pods) -> PendingMigration:
+    """Return whether slots must migrate, and whether they need the code, version or memory of new Pods. Read-only."""
+    desired = session.desired
+    state = ClusterState(session.spec, view)
+    if not session.spec.formed or not outgoing_slots(state):
+        return PendingMigration.NONE
+    if not any(pod.needs_replacement for pod in pods.values()):
+        return PendingMigration.READY
+    has_untried_code = migration_waits_for_code(session, list(pods.values()))
+    if has_untried_code or migration_waits_for_rollout(session.spec, view, pods, desired.version):
+        return PendingMigration.NEEDS_NEW_PODS
+    if desired.maxmemory_raised:
+        size, _ = _measure_slots(session, state, view.endpoints, EMPTY)
+        if overfull_shards(state, size.keys, {}):
+            return PendingMigration.NEEDS_NEW_PODS
+    return PendingMigration.READY
+
+
 def _estimate_migration(
     session: ClusterSession, view: View, endpoints: Mapping[Member, Endpoint], moving: SlotSet | None
-) -> tuple[MigrationEstimate, bool]:
-    """Return the pending migration, and whether a target shard lacks memory under its current settings."""
+) -> MigrationEstimate:
+    """Return the size of the pending migration, and whether it fits."""
     state = ClusterState(session.spec, view)
     size, migrated = (None, EMPTY) if moving is None else _measure_slots(session, state, endpoints, moving)
     keys = size.keys if size else {}
-    over_capacity_now = overfull_shards(state, keys, {})
-    # The desired settings are applied before slots migrate, so check the capacity with them too.
+    # The desired settings are applied before slots migrate, so check the capacity with them.
     over_capacity = overfull_shards(state, keys, _shard_settings(session)) if size else ()
     problem = capacity_warning(over_capacity)
     if (blocked := capacity_blocked(over_capacity)) is not None:
         problem = f"`pulumi up` will not migrate any slots: {blocked.reason}. {blocked.remedy}"
-    return MigrationEstimate(size, migrated, problem), bool(over_capacity_now)
+    return MigrationEstimate(size, migrated, problem)
 
 
 def _shard_settings(session: ClusterSession) -> ShardSettings:
@@ -258,9 +262,8 @@ class ClusterUpdater(Updater[Spec]):
         super().__init__(topology.connect(context.api, formed=context.formed), context)
         session = self.session
         self._topology = topology
-        self._rollout = ClusterRollout(session, topology.rollout_options, self._pods, self._run_loop)
+        self._rollout = ClusterRollout(session, topology.rollout_options, self._pods, self)
         self._capacity = CapacityCheck(session.dialer, {}, context.engine)
-        self._migrate_after_rollout = False
         self._pods_lack_capacity = False
         self._last_view: View | None = None
         self._final_view: View | None = None
@@ -269,12 +272,25 @@ class ClusterUpdater(Updater[Spec]):
         """Raise BlockedError if the slots to migrate do not fit. The agents must not receive an impossible spec."""
         if self._desired.layout_changed:
             self._capacity.settings = _shard_settings(self.session)
-            lacks_memory = self._capacity.needs_more_memory(self.session.spec, self._observe())
-            self._migrate_after_rollout = lacks_memory and self._desired.maxmemory_raised
+            self._capacity.needs_more_memory(self.session.spec, self._observe())
+
+    def pending_migration(self, pods: Pods) -> PendingMigration:
+        """Query the nodes for their slots, unless the cluster is new."""
+        if not self.session.spec.formed:
+            return PendingMigration.NONE
+        return _pending_migration(self.session, self._observe(), pods)
+
+    def replace_pods(self) -> None:
+        """Replace the outdated Pods, while every shard keeps its slots."""
+        self._rollout.replace_pods()
+
+    def migrate_slots(self) -> None:
+        """Join the new shards, and migrate the slots."""
+        self._rollout.migrate_slots()
 
     def reconcile(self) -> None:
-        """Reconcile the cluster and roll out its Pods."""
-        self._final_view = self._rollout.run(postpone_migration=self._migrate_after_rollout)
+        """Reconcile the cluster, and place its primaries."""
+        self._final_view = self._rollout.run()
 
     def check_interrupted(self) -> None:
         """Raise if the update is interrupted or a Pod is stuck. If a Pod lacks capacity, stop the drained shards."""
@@ -290,7 +306,7 @@ class ClusterUpdater(Updater[Spec]):
 
     def report(self, progress: Progress) -> None:
         """Record the progress of a reconcile."""
-        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=self._rollout.has_pending_work)
+        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=bool(self._pods.outdated))
 
     def finish(self) -> UpdateResult:
         """Scale down leftover shards, and return the final state."""
@@ -325,7 +341,7 @@ class ClusterUpdater(Updater[Spec]):
     def _observe(self) -> View:
         return observe(self.session.spec, self.session.discovery(), self.session.dialer)
 
-    def _run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
+    def run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
         """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline."""
         return reconcile_cluster(
             spec,

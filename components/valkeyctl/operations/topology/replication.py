@@ -44,7 +44,11 @@ from valkeyctl.kube.replication import (
     observe_replication_group,
 )
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
+from valkeyctl.operations.live_instance import recorded_sentinels
+from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.output.progress import Health
+from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.pods.watch import check_overloaded
 from valkeyctl.operations.pods.zones import are_zone_hints_outdated, changed_zone_hints, zone_hints_warning
 from valkeyctl.operations.primary.lease import vacate_stale_lease, vacate_unused_lease
@@ -58,10 +62,8 @@ from valkeyctl.operations.primary.switchover import (
     spec_with_fresh_primary,
 )
 from valkeyctl.operations.props import AssignmentInputs, Props, SwitchoverSpec, endpoint_outputs
-from valkeyctl.operations.resize.plan import plan_resize
 from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.rollout.execute import GroupRollout
-from valkeyctl.operations.rollout.extra_copy import preview_extra_copy
 from valkeyctl.operations.rollout.model import (
     ObservedGroup,
     RolloutOptions,
@@ -70,13 +72,11 @@ from valkeyctl.operations.rollout.model import (
     serving_primary,
 )
 from valkeyctl.operations.rollout.plan import preview_rollout, restart_warning
-from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.teardown import (
     clear_endpoints,
     leave_previous_sentinels,
     leave_shared_sentinels,
-    recorded_sentinels,
 )
 from valkeyctl.operations.topology.source.reports import current_source
 from valkeyctl.operations.topology.source.update import SourceUpdate
@@ -103,27 +103,22 @@ _RETRY_INTERVAL_S = 1.0
 class ReplicationTopology(Topology):
     """The `Topology` of a `replica` or `failover` instance."""
 
-    def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
+    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
         """Compare the servers, the Sentinels and the EndpointSlices with the desired state."""
-        session = connect_group(self.desired, kube_client(self.desired.ref), status, formed=query.formed)
+        current = self.with_shape(Shape(pods.state.surge))
+        session = connect_group(current.desired, kube_client(self.desired.ref), status, formed=query.formed)
         sentinels = None
         with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
             sentinels = connect_sentinels(session)
         observed = observe_group(session, sentinels, status, query.timeout_s)
-        volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
-        pod_states = volumes.read_pods(session.spec.members)
-        resize = plan_resize(session.discovery, pod_states, self.desired.workload_revision, self.desired.size)
-        pods = resize.remaining(rollout_pods(pod_states, revision=query.revision))
-        outdated = any(pod.needs_replacement for pod in pods.values())
-        final_spec = replace(observed.spec, primary=self._final_primary(observed, status))
-        adds_replica = self.desired.may_add_replica and query.formed
-        extra = preview_extra_copy(self.desired, session.api, pods.values(), formed=query.formed)
-        group = ObservedGroup(final_spec, observed.view, self.desired.extra_members)
-        rollout = extra.lines + preview_rollout(group, pods, adds_replica=adds_replica)
+        update = plan_update(self.desired, pods.state)
+        final_spec = replace(observed.spec, primary=current.final_primary(observed, status))
+        group = ObservedGroup(final_spec, observed.view, current.desired.extra_members)
+        rollout = preview_rollout(group, pods.after_resize, adds_replica=update.surge.total > 0)
         todo = (
             *lines_of(observed.plan),
             *lines_of(observed.sentinel_plan),
-            *map(PlanLine, volumes.preview(pod_states)),
+            *map(PlanLine, pods.repairs),
         )
         if any(
             item.type == "EndpointsSynced" and item.reason == "EndpointsOutdated" for item in observed.report.conditions
@@ -132,11 +127,12 @@ class ReplicationTopology(Topology):
         elif are_zone_hints_outdated(session, status.zones if status else {}):
             todo = (*todo, PlanLine("update the zone hints of the replicas' EndpointSlice"))
         is_shown = _promotes(observed.plan) and not query.spec_changed
-        tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
+        tolerance = ToleranceCheck(session.api, session.ref.namespace, current.desired)
         return Observation(
-            up_to_date=not (todo or rollout or resize.resizes or outdated),
+            up_to_date=update.only_reconciles and not (todo or rollout),
             todo=todo,
-            resize=resize.preview(),
+            plan=update,
+            resize=pods.resize.preview(),
             rollout=rollout,
             data_loss=data_loss_blocker(
                 lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
@@ -144,11 +140,11 @@ class ReplicationTopology(Topology):
             promotion=""
             if self.desired.previous_source
             else describe_promotion(observed.spec, observed.view, is_shown=is_shown),
-            outputs=group_outputs(self.desired, observed.report, pod_states, status.promotion_token if status else ""),
-            tolerance=tolerance.conditions(observed.report.phase, observed.report.primaries, pod_states),
+            outputs=group_outputs(self.desired, observed.report, pods.live, status.promotion_token if status else ""),
+            tolerance=tolerance.conditions(observed.report.phase, observed.report.primaries, pods.live),
         )
 
-    def _final_primary(self, observed: ReplicationObservation, status: InstanceStatus | None) -> int | None:
+    def final_primary(self, observed: ReplicationObservation, status: InstanceStatus | None) -> int | None:
         """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
         if self.desired.source is not None:
             return None

@@ -1,6 +1,5 @@
 """Tests of the inputs of `Preflight`, and of its checks of the Kubernetes version and of custom kinds."""
 
-from dataclasses import fields
 from typing import Any
 
 import pytest
@@ -13,13 +12,13 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.ownership import ObjectRef, delete_owned
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
-from valkeyctl.operations.change import PreflightInputs, parse_preflight
+from valkeyctl.operations.change import parse_preflight
 from valkeyctl.operations.preflight.checks import (
     KubernetesTooOldError,
     check_kubernetes_version,
 )
 from valkeyctl.operations.props import UNKNOWN
-from valkeyctl.providers.preflight import PreflightArgs, PreflightProvider
+from valkeyctl.providers.preflight import PreflightProvider
 
 
 def serve_version(fake: FakeApi, version: dict[str, Any]) -> None:
@@ -66,12 +65,6 @@ def test_preview_fails_until_the_crd_is_installed(fake: FakeApi, monkeypatch: py
 
 def test_instance_can_be_deleted_after_the_crd_was_removed(api: Api) -> None:
     assert delete_owned(api, "valkey", [ObjectRef(*CERTIFICATE.values())], ["owner"]) == []
-
-
-def test_every_argument_has_a_field() -> None:
-    """`decode` ignores a property that has none."""
-    arguments = {one.name for one in fields(PreflightArgs)}
-    assert arguments - {one.name for one in fields(PreflightInputs)} == {"sentinel_start"}
 
 
 @pytest.mark.parametrize(

@@ -27,6 +27,10 @@ def containers(memory_mib: int) -> Object:
         ((100, 200), 450, {"may_add_replica": True}, ""),
         ((100, 200), 249, {"persistent": True}, "needs 250Mi of memory"),
         ((100, 200), 250, {"persistent": True}, ""),
+        ((100, 200), 450, {"replicas": 1, "extra_copy": "Preferred"}, ""),
+        ((100, 200), 649, {"replicas": 1, "extra_copy": "Required"}, "needs 650Mi of memory"),
+        ((100, 100), 349, {"replicas": 2}, "needs 350Mi of memory"),
+        ((100, 100), 249, {"shards": 2, "persistent": True}, "needs 250Mi of memory"),
         ((50, 100), 120, {"persistent": True}, ""),
         ((200, 200), 150, {"persistent": True}, ""),  # Admission has lowered the Pod's size.
     ],
@@ -47,4 +51,4 @@ def test_rollout_needs_room_for_its_last_pod(
     old, new = (json.dumps([["sessions-s0", "", {"metadata": metadata, "spec": containers(size)}]]) for size in sizes)
     news = props(fake, objects=[], workload_revision="r2", pod_templates=new, **more)
     with pytest.raises(ChangeRefusedError, match=refusal) if refusal else nullcontext():
-        chain.run(chain.CHECK, change({**news, "workload_revision": "r1", "pod_templates": old}, news))
+        chain.check(change({**news, "workload_revision": "r1", "pod_templates": old}, news))

@@ -1,33 +1,40 @@
-"""The extra copy: a temporary third member of each shard whose data is only in memory (ADR 32).
+"""The start and the removal of the temporary Pods of a surge, and of their PVCs (ADR 32).
 
-With it, two processes have the data while a rollout replaces the Pod of a third. Its Pods start before the desired
-state names them, so Pods that cannot start are removed without a trace. Functions that send requests raise KubeError.
+An extra copy starts before the desired state names it, so one that cannot start is removed without a trace. Functions
+that send requests raise KubeError.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone, describe_failing_syncs
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.wait import CLOCK, Clock, Poll
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import age_s
-from valkeyctl.kube.labels import WorkloadKind
+from valkeyctl.kube.api.objects import Object, age_s, terminating
+from valkeyctl.kube.api.quantity import quantity
+from valkeyctl.kube.labels import (
+    INSTANCE_LABEL,
+    OWNER_ANNOTATION,
+    RECLAIM_ANNOTATION,
+    WorkloadKind,
+    instance_labels,
+)
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, PodState, VolumeChange, read_pod_states
-from valkeyctl.kube.pods.volumes import claim_name, read_claims
-from valkeyctl.kube.pods.workloads import name_of, scale, shard_of
+from valkeyctl.kube.pods.eviction import delete_pod
+from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, PodState, read_pod_states
+from valkeyctl.kube.pods.volumes import TEMPORARY, Claim, claim_name, create_claim, read_claims
+from valkeyctl.kube.pods.workloads import name_of, scale, shard_of, storage_of, workload_path
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
+from valkeyctl.operations.pods.repair import is_temporary
 from valkeyctl.operations.pods.watch import PodStartDeadline
 from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
-from valkeyctl.operations.rollout.interim import certificate_obstacle, create_temporary_claims, is_due, with_extra_copy
 from valkeyctl.operations.rollout.model import ObservedInstance, Pods, copy_flaw
 
 NO_ROOM_TIMEOUT_S = 15.0
@@ -37,7 +44,11 @@ NO_POD_TIMEOUT_S = 60.0
 _HELD_START_S = 20.0
 """Seconds after which a running container proves the template, although the agent still holds its server's start."""
 _POLL_S = 0.3
-_RISK = "while a Pod is replaced, a crash of its shard's primary loses all data of that shard"
+_STOP_TIMEOUT_S = 30.0
+_RETRY_ANNOTATION = "valkeyctl/retry"
+#: The remedy for a temporary replica that cannot start or synchronize.
+IN_PLACE_REMEDY = "To restart the Pods without a temporary replica instead, set `allowDowntime: true`."
+SINGLE_COPY_RISK = "while a Pod is replaced, a crash of its shard's primary loses all data of that shard"
 
 
 class NoRoomError(BlockedError):
@@ -56,66 +67,18 @@ class NoRoomError(BlockedError):
 def fallback_warning(cause: str) -> str:
     """Return the warning for a rollout that continues without its extra copies."""
     return (
-        f"rolling out without an extra copy ({cause}): {_RISK}. "
+        f"rolling out without an extra copy ({cause}): {SINGLE_COPY_RISK}. "
         "Set `rollout.extraCopy` to `Required` to stop instead, or to `Disabled` to accept this"
     )
 
 
-def needs_extra_copy(desired: AssignmentInputs, pods: Collection[PodState]) -> bool:
-    """Return whether a rollout of `pods` would leave data in one process's memory, and the spec objects. Pure."""
-    has_one_replica = desired.replicas == 1 or (desired.replicas == 0 and desired.may_add_replica)
-    is_on_volumes = desired.persistent and not any(pod.volume_change is VolumeChange.ADD for pod in pods)
-    is_only_in_memory = not is_on_volumes and desired.source is None
-    stops_a_server = any(is_due(pod) and pod.server_running and not pod.terminating for pod in pods)
-    is_enabled = desired.extra_copy is not ExtraCopyMode.DISABLED
-    return is_enabled and has_one_replica and is_only_in_memory and stops_a_server
-
-
-def find_obstacle(desired: AssignmentInputs, api: Api, pods: Collection[PodState]) -> str:
-    """Return why the instance cannot have extra copies, however much room there is, or "". Read-only."""
-    if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in pods):
-        return "`workloadType: Deployment` has no temporary Pods"
-    if desired.access is not None and str(Member(0, 0)) in desired.access.services:
-        return "outside clients could not reach a temporary Pod"
-    names = [pod_name(desired.instance, member) for member in with_extra_copy(desired).extra_members]
-    if any(pod.has_claim or pod.volume_change for pod in pods):
-        claims = read_claims(api, desired.namespace)
-        if retained := [name for name in map(claim_name, names) if name in claims and not claims[name].temporary]:
-            return f"it would overwrite the retained PVC {join_names(retained)}"
-    return certificate_obstacle(desired, api, names)
-
-
-@dataclass(frozen=True)
-class ExtraCopyPreview:
-    """The preview lines about the extra copies, and whether the rollout is expected to have them."""
-
-    lines: tuple[str, ...] = ()
-    is_added: bool = False
-
-
-def preview_extra_copy(
-    desired: AssignmentInputs, api: Api, pods: Collection[PodState], *, formed: bool
-) -> ExtraCopyPreview:
-    """Return what an update would do about the extra copies. `pods` are the result of `rollout_pods`. Read-only."""
-    # Their `outdated` refers to the desired template, which the workloads may not have yet.
-    pods = [replace(pod, template_revision=pod.revision) for pod in pods]
-    if not (formed and needs_extra_copy(desired, pods)):
-        return ExtraCopyPreview()
-    is_required = desired.extra_copy is ExtraCopyMode.REQUIRED
-    if obstacle := find_obstacle(desired, api, pods):
-        if is_required:
-            return ExtraCopyPreview((f"stop before the rollout, because `rollout.extraCopy` is Required: {obstacle}",))
-        return ExtraCopyPreview((f"roll out without an extra copy ({obstacle}): {_RISK}",))
-    condition = "" if is_required else ", if there is room"
-    line = f"add {_describe(with_extra_copy(desired).extra_members)} for the rollout (full sync){condition}"
-    return ExtraCopyPreview((line,), is_added=True)
-
-
-def _describe(members: Sequence[Member]) -> str:
+def describe_surge(members: Sequence[Member]) -> str:
+    """Return a noun phrase for temporary members with the same ordinal."""
     names = join_names([str(member) for member in members])
+    is_extra = members[0].ordinal == EXTRA_ORDINAL
     if len(members) == 1:
-        return f"temporary replica {names} as an extra copy"
-    return f"temporary replicas {names} as extra copies"
+        return f"temporary replica {names}{' as an extra copy' if is_extra else ''}"
+    return f"temporary replicas {names}{' as extra copies' if is_extra else ''}"
 
 
 @dataclass
@@ -143,8 +106,7 @@ class RoomWatch:
     def check_syncs(self, failing: Sequence[Member], instance: ObservedInstance, pods: Pods) -> None:
         """Raise NoRoomError for the `failing` full syncs, unless an extra copy may be a shard's last good one.
 
-        The memory guard lets writes wait long only for a shard's only replica (ADR 30). An extra copy that is in sync
-        can therefore also be the reason why a permanent member fails.
+        The sync of an extra copy also takes memory on the primary, so it can be why that of a permanent member fails.
         """
         if not failing or not self._has_optional_copies:
             return
@@ -195,7 +157,7 @@ class ExtraPods:
             self._scale_up({member.shard for member in batch})
             self._await_start(batch)
         shards = frozenset(member.shard for member in members)
-        self.operation.record_step(CompletedStep(f"added {_describe(members)}", shards))
+        self.operation.record_step(CompletedStep(f"added {describe_surge(members)}", shards))
 
     def _scale_up(self, shards: Collection[int]) -> None:
         for workload in self.discovery.workloads():
@@ -231,3 +193,83 @@ def _has_started(pod: PodState) -> bool:
         return False
     has_run = not pod.awaits_startup_probe or age_s(pod.started_at) >= _HELD_START_S
     return pod.outdated or (pod.started and has_run)
+
+
+def refuse_retained_claims(names: Collection[str], claims: Mapping[str, Claim], namespace: str) -> None:
+    """Raise ChangeRefusedError if the existing `claims` have a retained PVC with a temporary replica's name. Pure."""
+    if stale := sorted(name for name in names if name in claims and not claims[name].temporary):
+        raise ChangeRefusedError(
+            f"cannot add a temporary replica on PVC {join_names(stale)}",
+            where="replicas",
+            cause="it was retained from a former replica, and its data would be overwritten",
+            remedy=f"Run `kubectl -n {namespace} delete pvc {' '.join(stale)}`. {IN_PLACE_REMEDY}",
+        )
+
+
+def create_temporary_claims(desired: AssignmentInputs, discovery: MemberDiscovery) -> None:
+    """Create the PVCs of the temporary replicas, which the controller would create without a mark. Idempotent."""
+    if not desired.temporary_members:
+        return
+    claims = read_claims(discovery.api, desired.namespace)
+    for workload in discovery.workloads():
+        shard = shard_of(name_of(workload), desired.instance)
+        storage = desired.volumes if desired.volumes and desired.volumes.size else storage_of(workload)
+        if storage.size and shard is not None and shard < desired.shards:
+            # An autoscaler may have expanded the member's own volume, because the data needs that.
+            own = claims.get(claim_name(pod_name(desired.instance, Member(shard, 0))))
+            if own is not None and not own.is_replaced_by(storage):
+                storage = replace(storage, size=max(storage.size, own.size, key=quantity))
+            for member in desired.temporary_members:
+                if member.shard == shard:
+                    create_claim(discovery.api, desired.namespace, _claim_metadata(desired, member), storage)
+
+
+def _claim_metadata(desired: AssignmentInputs, member: Member) -> Object:
+    return {
+        "name": claim_name(pod_name(desired.instance, member)),
+        "labels": instance_labels(desired.instance, desired.architecture),
+        "annotations": {OWNER_ANNOTATION: desired.owner, RECLAIM_ANNOTATION: TEMPORARY},
+    }
+
+
+def clean_up_temporary_replicas(desired: AssignmentInputs, discovery: MemberDiscovery, operation: Operation) -> None:
+    """Wait briefly until the Pods of the former temporary replicas are gone, and delete their PVCs. Idempotent."""
+    api = discovery.api
+    poll = Poll("the temporary Pods to stop", _STOP_TIMEOUT_S, _POLL_S, operation)
+    poll.until(lambda: not any(is_temporary(pod) and terminating(pod) for pod in discovery.pods()))
+    in_use = {claim_name(pod_name(desired.instance, member)) for member in desired.members}
+    for claim in read_claims(api, desired.namespace).values():
+        if claim.temporary and claim.labels.get(INSTANCE_LABEL) == desired.instance and claim.name not in in_use:
+            api.delete(claim.path, uid=claim.uid)
+
+
+def make_room(desired: AssignmentInputs, discovery: MemberDiscovery, operation: Operation) -> None:
+    """Delete the temporary Pods that `desired` lacks, and wait briefly for the members that were rejected. Idempotent.
+
+    Scaling down is not enough: the StatefulSet controller removes no Pod while it fails to create another one. The
+    primaries must have left those Pods.
+    """
+    api = discovery.api
+    surplus = [pod for pod in discovery.pods() if is_temporary(pod) and _is_surplus(discovery.member_of(pod), desired)]
+    if not surplus:
+        return
+    for pod in surplus:
+        delete_pod(api, desired.namespace, name_of(pod), uid=pod["metadata"]["uid"])
+    for _ in Poll("the room of the temporary Pods", NO_POD_TIMEOUT_S, 1.0, operation):
+        waiting = {pod.workload for pod in read_pod_states(discovery, desired.members) if is_rejected(pod)}
+        if not waiting:
+            return
+        # The controller's backoff has grown to minutes, and it does not watch quotas. Any write makes it retry.
+        for name in waiting:
+            path = workload_path(WorkloadKind.STATEFULSET, desired.namespace, name)
+            for value in ("true", None):
+                api.merge(path, {"metadata": {"annotations": {_RETRY_ANNOTATION: value}}})
+
+
+def is_rejected(pod: PodState) -> bool:
+    """Return whether admission, such as a quota, has refused the creation of a member's Pod. Pure."""
+    return not pod.exists and pod.reason in NO_CAPACITY_REASONS
+
+
+def _is_surplus(member: Member | None, desired: AssignmentInputs) -> bool:
+    return member is not None and member.shard < desired.shards and member.ordinal > desired.replicas

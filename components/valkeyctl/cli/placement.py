@@ -1,0 +1,55 @@
+"""The remedy that `valkeyctl status` prints for an instance that is not fault tolerant (ADR 17). Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+
+from valkeyctl.dataplane.placement.moves import MovePlanner
+from valkeyctl.dataplane.placement.tolerance import RUNBOOK, Placement, Risk
+from valkeyctl.dataplane.sentinel.model import Sentinel
+from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.records.desired_state import DesiredState
+
+
+def eviction_commands(
+    desired: DesiredState, pods: Sequence[PodState], primaries: Collection[str], zones: Mapping[str, str]
+) -> list[str]:
+    """Return a command for each replica that should move to an empty node. `primaries` are the names of Pods."""
+    servers = {
+        pod.member: pod for pod in pods if not isinstance(pod.member, Sentinel) and pod.member in desired.members
+    }
+    ordinals = {member.shard: member.ordinal for member, pod in servers.items() if pod.pod in primaries}
+    if len(ordinals) < desired.shards:
+        return []
+    planner = MovePlanner(
+        Placement({member: pod.node for member, pod in servers.items()}, zones),
+        primaries=ordinals,
+        pinned=desired.primaries if desired.protects_majority or desired.spread_primaries else ordinals,
+        axes=desired.spread_primaries,
+        min_replicas=desired.replication.min_replicas_to_write if desired.replication else 0,
+    )
+    return [_eviction_command(servers[member]) for member in planner.plan()]
+
+
+def _eviction_command(pod: PodState) -> str:
+    """Return a request to the Eviction API. Unlike `kubectl delete`, it respects the PodDisruptionBudget."""
+    body = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.pod}})
+    return f"echo '{body}' | kubectl create --raw {path_of('v1', 'pods', pod.namespace, pod.pod)}/eviction -f -"
+
+
+def with_remedy(condition: Condition, evictions: Sequence[str]) -> Condition:
+    """Return `FaultTolerant` with what to do about it. A single node, as on a laptop, gets no remedy."""
+    if condition.status is not Status.FALSE or condition.reason == Risk.SINGLE_NODE:
+        return condition
+    if condition.reason == Risk.SENTINELS:
+        remedy = f"If another node has room, delete the Pod of one of these Sentinels. Otherwise see {RUNBOOK}"
+    elif evictions:
+        commands = " and then ".join(f"`{command}`" for command in evictions)
+        remedy = f"If a node without a member has room, evict a replica with {commands}. Otherwise see {RUNBOOK}"
+    else:
+        remedy = f"See {RUNBOOK}"
+    return replace(condition, message=f"{condition.message}. {remedy}")

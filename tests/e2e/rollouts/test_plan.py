@@ -1,0 +1,60 @@
+"""The preview and the update agree on a rollout that a transform causes, and on one that a quota constrains."""
+
+from typing import Any
+
+from tests.e2e.harness import probe, replication
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
+from tests.e2e.harness.environment import CHECKOUT
+from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.quota import allow_memory_limits
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox
+from tests.e2e.harness.stages import assert_ran_as_previewed
+
+TRANSFORM = """
+import os
+
+import pulumi
+
+
+def add_label(args):
+    if args.type_ == "kubernetes:apps/v1:StatefulSet":
+        template = pulumi.Output.from_input(args.props["spec"]["template"]).apply(labeled)
+        spec = {**args.props["spec"], "template": template}
+        return pulumi.ResourceTransformationResult({**args.props, "spec": spec}, args.opts)
+
+
+def labeled(template):
+    return {**template, "metadata": {**template["metadata"], "labels": {**template["metadata"]["labels"], "team": "a"}}}
+
+
+if "ADD_LABEL" in os.environ:
+    pulumi.runtime.register_stack_transformation(add_label)
+"""
+
+
+def resources(limit: str) -> dict[str, Any]:
+    return {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": limit}}
+
+
+def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> None:
+    spec = replication.small(replication.REPLICA, replicas=1, resources=resources("128Mi"))
+    stack = sandbox.stack(config=spec, main=TRANSFORM + (CHECKOUT / "__main__.py").read_text())
+    stack.up()
+    pods = [f"{INSTANCE}-s0-{ordinal}" for ordinal in range(2)]
+    probe.command(kube, stack.namespace, stack.outputs()[INSTANCE]["primary"], "SET key kept")
+
+    stack.env["ADD_LABEL"] = "true"
+    preview = stack.run("preview")
+    assert_ran_as_previewed(preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "surge", "replace", "scale in", "reconcile")
+
+    # The quota fits two larger Pods, but no third.
+    allow_memory_limits(kube, stack.namespace, "768Mi")
+    stack.merge(INSTANCE, resources=resources("256Mi"), restart="now")
+    preview = stack.run("preview")
+    assert "without an extra copy (ResourceQuota" in preview.log.diagnostics()
+    assert_ran_as_previewed(preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "resize", "replace", "reconcile")
+    assert [probe.command(kube, stack.namespace, pod, "GET key").strip() for pod in pods] == ["kept", "kept"]
+
+    # This changes the StatefulSet, but not its template.
+    stack.merge(INSTANCE, replicas=0)
+    assert "replace" not in stack.run("preview").log.diagnostics()

@@ -1,0 +1,66 @@
+"""The replicas that `valkeyctl status` suggests to evict, so that an instance is fault tolerant again."""
+
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from valkeyctl.cli.placement import eviction_commands, with_remedy
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.moves import MovePlanner
+from valkeyctl.dataplane.placement.tolerance import Placement, fault_tolerance
+from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState
+
+
+def nodes_of(shards: str) -> dict[Member, str]:
+    """Parse one word per shard, with one letter for the node of each member."""
+    return {
+        Member(shard, ordinal): node for shard, word in enumerate(shards.split()) for ordinal, node in enumerate(word)
+    }
+
+
+DRAINED = nodes_of("ba ab ab")
+AT_RISK = fault_tolerance(Placement(DRAINED), [Member(shard, 0) for shard in range(3)])
+PRIMARIES = {f"s{shard}": f"sessions-s{shard}-0" for shard in range(3)}
+
+
+@pytest.mark.parametrize(
+    ("shards", "zones", "min_replicas", "expected"),
+    [
+        ("ba ab ab", "", 0, "s1-1"),
+        ("ba ab ab", "xyz", 0, "s1-1"),
+        ("ab ba aa", "", 0, "s2-1"),
+        ("aba bab abb", "", 0, "s1-2"),
+        ("ab ab ba ba", "", 0, ""),
+        ("ab ab ab ba ba ba", "", 0, "s0-1 s1-1"),
+        ("aa aa aa", "", 0, ""),
+        ("aa", "", 0, "s0-1"),
+        ("aba", "", 1, "s0-2"),
+        ("aba", "", 2, ""),
+    ],
+)
+def test_replicas_move_only_if_that_restores_the_tolerance(
+    shards: str, zones: str, min_replicas: int, expected: str
+) -> None:
+    placement = Placement(nodes_of(shards), dict(zip("abc", zones, strict=False)))
+    planner = MovePlanner(placement, {member.shard: 0 for member in placement.nodes}, min_replicas=min_replicas)
+    assert not planner.is_tolerant()
+    assert " ".join(map(str, planner.plan())) == expected
+
+
+def test_one_replica_repairs_any_three_shards_on_two_nodes() -> None:
+    for shards, ordinals in product(product(("ab", "ba"), repeat=3), product((0, 1), repeat=3)):
+        planner = MovePlanner(Placement(nodes_of(" ".join(shards))), dict(enumerate(ordinals)))
+        (member,) = planner.plan()
+        assert member.ordinal != ordinals[member.shard]
+
+
+def test_status_prints_the_eviction() -> None:
+    desired = DesiredState(shards=3, replicas=1, cluster=ClusterSection(layout={}, automatic_switchover=True))
+    pods = [PodState(one, f"sessions-{one}", "Running", node, namespace="valkey") for one, node in DRAINED.items()]
+    commands = eviction_commands(desired, pods, PRIMARIES.values(), {})
+    assert "--raw /api/v1/namespaces/valkey/pods/sessions-s1-1/eviction" in with_remedy(AT_RISK, commands).message
+    pinned = replace(desired, cluster=ClusterSection(layout={}))
+    assert not eviction_commands(pinned, pods, PRIMARIES.values(), {}), "no switchover would follow"
+    assert with_remedy(fault_tolerance(Placement(nodes_of("ab"))), []).message == ""

@@ -1,0 +1,44 @@
+"""What a preview assumes about the Pods, before Pulumi has written the workloads."""
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi, Object
+from tests.unit.kube.pod_builders import SETS, pod, store, workload
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.labels import ONLY_COPY_ANNOTATION, REVISION_ANNOTATION
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import read_pod_states
+from valkeyctl.operations.observe.pending import PendingWrites, PlannedTemplate, template_digest
+
+
+def test_digest_is_the_same_in_the_format_of_the_sdk() -> None:
+    api = {"metadata": {"creationTimestamp": None}, "spec": {"hostIPC": True, "exec": {"port": 1}, "emptyDir": {}}}
+    assert template_digest(api) == template_digest({"spec": {"host_ipc": True, "exec_": {"port": 1.0}}})
+
+
+@pytest.mark.parametrize(
+    ("generation", "metadata", "is_outdated"),
+    [
+        pytest.param(2, {"labels": {"team": "a"}}, True, id="transform"),
+        pytest.param(1, {"labels": {"team": "a"}}, False, id="stale state"),
+        pytest.param(2, {}, False, id="scaling"),
+        pytest.param(2, {"annotations": {REVISION_ANNOTATION: "r1", ONLY_COPY_ANNOTATION: "1"}}, False, id="only copy"),
+    ],
+)
+def test_pending_template_makes_the_pods_outdated(
+    fake: FakeApi, api: Api, generation: int, metadata: Object, *, is_outdated: bool
+) -> None:
+    statefulset = workload(0, replicas=1)
+    statefulset["metadata"]["generation"] = 1
+    fake.put(f"{SETS}/sessions-s0", statefulset)
+    store(fake, pod(0))
+    discovery = MemberDiscovery(api, "valkey", "sessions")
+    digest = template_digest({"metadata": statefulset["spec"]["template"]["metadata"] | metadata})
+    pending = PendingWrites(
+        "r1", {"sessions-s0": PlannedTemplate(generation, digest), "sessions-s1": PlannedTemplate()}
+    )
+    (state,) = pending.applied_to(read_pod_states(discovery, [Member(0, 0)]), discovery).values()
+    assert state.outdated is is_outdated
+    assert not pending.has_unknown_template(discovery), "a new shard has no Pod to replace"
+    assert PendingWrites("r1", {"sessions-s0": PlannedTemplate()}).has_unknown_template(discovery)
