@@ -27,9 +27,9 @@ from valkeyctl.dataplane.replication.apply import apply_all
 from valkeyctl.dataplane.replication.clients import Participant, PlannedSwitchover
 from valkeyctl.dataplane.replication.steps import Switchover
 from valkeyctl.kube.records.delegation import PATH, Delegation
-from valkeyctl.operations.pods.agents import AgentRefusedError, request_agent
-from valkeyctl.operations.primary import delegation
-from valkeyctl.operations.primary.delegation import SwitchoverDelegate
+from valkeyctl.operations.steps.pods.agents import AgentRefusedError, request_agent
+from valkeyctl.operations.steps.primary import delegation
+from valkeyctl.operations.steps.primary.delegation import SwitchoverDelegate
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from valkeyctl.cli.collect import find_instances, overview
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import read_primary_lease
-from valkeyctl.operations.primary import lease as lease_mode
+from valkeyctl.operations.steps.primary import lease as lease_mode
 from valkeyctl.operations.topology.source import reports
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 

@@ -20,7 +20,7 @@ from valkeyctl.agent.shutdown.prestop import TEARDOWN_OUTCOME
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, write_status
-from valkeyctl.operations.teardown import last_primary
+from valkeyctl.operations.steps.teardown import last_primary
 
 READY = InstanceStatus("Ready", formed=True)
 

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, set_config
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role, View
-from valkeyctl.operations.pause import SyncState
+from valkeyctl.operations.steps.pause import SyncState
 
 AOF = {"appendonly": "yes", "appendfsync": "everysec"}
 SHUTDOWN_DIRECTIVES = {"cluster-replica-no-failover": "yes", "shutdown-on-sigterm": "default"}

@@ -33,8 +33,8 @@ from valkeyctl.kube.records import desired_state, status
 from valkeyctl.kube.records.delegation import Delegation, DelegationResult
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state, render_desired_state
 from valkeyctl.kube.records.serialization import decode, encode
-from valkeyctl.operations import teardown
-from valkeyctl.operations.props import input_keys
+from valkeyctl.operations.inputs.props import input_keys
+from valkeyctl.operations.steps import teardown
 from valkeyctl.version import VERSION
 
 INSTANCE, TIME, NONCE = "sessions", "2026-11-30T03:00:00.000Z", "0" * 32

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from valkeyctl.operations.advisories import advisory_warnings
+from valkeyctl.operations.inputs.advisories import advisory_warnings
 
 # Generated from real servers by `python -m dev.tools.generate_catalog`; do not edit it by hand (ADR 0019).
 _CATALOG = json.loads(Path(__file__).with_name("catalog.json").read_text(encoding="utf-8"))

@@ -1,6 +1,6 @@
 """The subcommands `inspect` and `bootstrap`, a restore that runs once per request and reports its progress.
 
-See `valkeyctl.operations.bootstrap.lifecycle` for the states of the record.
+See `valkeyctl.operations.steps.bootstrap.lifecycle` for the states of the record.
 """
 
 from __future__ import annotations

@@ -24,9 +24,9 @@ from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import backup_name, job_selector
 from valkeyctl.kube.records.status import BackupEvent, InstanceStatus
-from valkeyctl.operations.backup.commands import Backups, describe_contents
-from valkeyctl.operations.backup.diagnosis import failure_of, start_problem
-from valkeyctl.operations.pods.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
+from valkeyctl.operations.steps.backup.commands import Backups, describe_contents
+from valkeyctl.operations.steps.backup.diagnosis import failure_of, start_problem
+from valkeyctl.operations.steps.pods.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
 
 #: A Job can take long, so its command outlasts a restart of the API server.
 _JOB_API_RETRY_S = 30.0

@@ -92,11 +92,11 @@ from valkeyctl.kube.records.status import (
 from valkeyctl.kube.replication import observe_replication_group
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of, trusted_sentinel_config
-from valkeyctl.operations.advisories import advisory_warnings
-from valkeyctl.operations.memory.limits import PodLimits, read_limits
-from valkeyctl.operations.pods.agents import check_agents
-from valkeyctl.operations.pods.code import code_conditions
-from valkeyctl.operations.pods.prefetch import observation_reads
+from valkeyctl.operations.inputs.advisories import advisory_warnings
+from valkeyctl.operations.observe.limits import PodLimits, read_limits
+from valkeyctl.operations.steps.pods.agents import check_agents
+from valkeyctl.operations.steps.pods.code import code_conditions
+from valkeyctl.operations.steps.pods.prefetch import observation_reads
 from valkeyctl.operations.topology.source.reports import request_report
 
 _MAX_PARALLEL = 4

@@ -23,10 +23,10 @@ from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
-from valkeyctl.operations.backup.buckets import bucket_access, server_variables
-from valkeyctl.operations.bootstrap.estimate import open_bucket
-from valkeyctl.operations.bootstrap.forward import Forwarder
-from valkeyctl.operations.props import BucketAccess
+from valkeyctl.operations.inputs.props import BucketAccess
+from valkeyctl.operations.steps.backup.buckets import bucket_access, server_variables
+from valkeyctl.operations.steps.bootstrap.estimate import open_bucket
+from valkeyctl.operations.steps.bootstrap.forward import Forwarder
 
 
 @dataclass(frozen=True)

@@ -14,8 +14,8 @@ from rich.text import Text
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import path_of
-from valkeyctl.operations.preflight.checks import check_kubernetes_version
-from valkeyctl.operations.preflight.storage import missing_class
+from valkeyctl.operations.check.checks import check_kubernetes_version
+from valkeyctl.operations.check.storage import missing_class
 
 _MAX_PARALLEL = 8
 _MANAGE = ("get", "list", "create", "patch", "delete")

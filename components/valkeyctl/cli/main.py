@@ -50,7 +50,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, DEFAULT_NAMESPACE, MAX_SHARDS
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.labels import CLUSTER
-from valkeyctl.operations.backup.commands import Backups
+from valkeyctl.operations.steps.backup.commands import Backups
 from valkeyctl.version import VERSION
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)

@@ -29,8 +29,8 @@ from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.secrets import password_in_use, read_certificates
-from valkeyctl.operations.auth.user_check import newline_warnings
-from valkeyctl.operations.memory.limits import PodLimits
+from valkeyctl.operations.observe.limits import PodLimits
+from valkeyctl.operations.steps.auth.user_check import newline_warnings
 
 
 @dataclass(frozen=True)

@@ -21,8 +21,8 @@ from valkeyctl.kube.api.objects import Object, age_s, path_of
 from valkeyctl.kube.labels import SERVER_CONTAINER, MemoryEvent
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower
-from valkeyctl.operations.memory.stall import SMALL_BYTES, stall_warning
+from valkeyctl.operations.observe.limits import PodLimits, format_limit, is_lower
+from valkeyctl.operations.steps.memory.stall import SMALL_BYTES, stall_warning
 
 MEMORY_HEADROOM = "MemoryHeadroom"
 CROWDED_SHARE = 0.85

@@ -17,7 +17,7 @@ from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.records.compatibility import is_newer
-from valkeyctl.operations.memory.limits import format_limit
+from valkeyctl.operations.observe.limits import format_limit
 from valkeyctl.version import VERSION
 
 _COLORS = {"Ready": "green", "Initializing": "yellow", "Rebalancing": "yellow", "Degraded": "yellow", "Paused": "cyan"}

@@ -21,12 +21,8 @@ from typing import Any, ClassVar
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.operations.assignment import layout, preview
-from valkeyctl.operations.assignment.change import SpecChange
-from valkeyctl.operations.assignment.state import is_formed, is_ready, refuse_newer_state
-from valkeyctl.operations.drift import may_be_transformed, read_drift, read_drift_with_timeout
-from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites
-from valkeyctl.operations.props import (
+from valkeyctl.operations.apply.update import update
+from valkeyctl.operations.inputs.props import (
     CONNECTION_KEYS,
     changed,
     input_keys,
@@ -34,12 +30,16 @@ from valkeyctl.operations.props import (
     is_unknown,
     parse_inputs,
 )
-from valkeyctl.operations.scale_in.shards import require_shard_drained
-from valkeyctl.operations.teardown import begin_deletion
+from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites
+from valkeyctl.operations.report import layout, preview
+from valkeyctl.operations.report.change import SpecChange
+from valkeyctl.operations.report.drift import may_be_transformed, read_drift, read_drift_with_timeout
+from valkeyctl.operations.report.state import is_formed, is_ready, refuse_newer_state
+from valkeyctl.operations.steps.scale_in.shards import require_shard_drained
+from valkeyctl.operations.steps.teardown import begin_deletion
+from valkeyctl.operations.steps.updater import DriftQuery, Observation, Topology
 from valkeyctl.operations.topology.cluster import ClusterTopology
 from valkeyctl.operations.topology.replication import ReplicationTopology
-from valkeyctl.operations.update import update
-from valkeyctl.operations.updater import DriftQuery, Observation, Topology
 from valkeyctl.providers.base import Connection, Props, Provider, ResourceArgs, resource_props, with_secret_outputs
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request

@@ -13,9 +13,9 @@ from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.errors import ApiError, ApiUnreachableError, KubeconfigError, KubeError
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import changed
-from valkeyctl.operations.session import client_of
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import changed
+from valkeyctl.operations.inputs.session import client_of
 from valkeyctl.providers.pulumi_compat import (
     plain_props,
 )
@@ -77,7 +77,7 @@ class Provider(dynamic.ResourceProvider):
     Pulumi behavior that shapes it: a provider is pickled by reference to its class, so it has no state and its import
     path is permanent. `check` receives the old inputs; `diff`, `update` and `delete` receive the old outputs. Numbers
     arrive as floats. Methods run concurrently. Subclasses see a value that is unknown during a preview as
-    `operations.props.UNKNOWN`.
+    `operations.inputs.props.UNKNOWN`.
     """
 
     # The pickle holds only a class name, so making it secret would only add noise to every diff.

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from valkeyctl.operations.change import Change
-from valkeyctl.operations.preflight.conflicts import await_issued_certificate
-from valkeyctl.operations.preflight.tls import check_issued_certificate
-from valkeyctl.operations.props import CONNECTION_KEYS, changed
+from valkeyctl.operations.check.conflicts import await_issued_certificate
+from valkeyctl.operations.check.tls import check_issued_certificate
+from valkeyctl.operations.inputs.change import Change
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request

@@ -9,10 +9,10 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.pods.code import CodeStore
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, owners
-from valkeyctl.operations.session import client_of
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, owners
+from valkeyctl.operations.inputs.session import client_of
+from valkeyctl.operations.steps.pods.code import CodeStore
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.bundle.archive import code_files, digest_of
 from valkeyctl.providers.run import Request

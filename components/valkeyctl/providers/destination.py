@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from valkeyctl.operations.backup.upgrade import try_destination
-from valkeyctl.operations.props import instance_ref_of
+from valkeyctl.operations.inputs.props import instance_ref_of
+from valkeyctl.operations.steps.backup.upgrade import try_destination
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request

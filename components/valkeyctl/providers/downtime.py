@@ -7,9 +7,9 @@ from contextlib import suppress
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.operations.change import Change, parse_preflight
-from valkeyctl.operations.downtime import is_pending, stop_and_resume
-from valkeyctl.operations.props import is_unknown
+from valkeyctl.operations.apply.downtime import is_pending, stop_and_resume
+from valkeyctl.operations.inputs.change import Change, parse_preflight
+from valkeyctl.operations.inputs.props import is_unknown
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request

@@ -12,9 +12,9 @@ from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import sentinel_set_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
-from valkeyctl.operations.namespaces import delete_namespace, ensure_namespace, removed_instances
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown
-from valkeyctl.operations.session import client_of
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown
+from valkeyctl.operations.inputs.session import client_of
+from valkeyctl.operations.steps.namespaces import delete_namespace, ensure_namespace, removed_instances
 from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
 from valkeyctl.providers.run import Request
 

@@ -14,10 +14,10 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.objects import owner_of, path_of
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.kube.secrets import check_secret_owner, ensure_passwords, has_key
-from valkeyctl.operations.auth.rotation import PasswordRotation, is_rotation_due
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown, owners
-from valkeyctl.operations.session import client_of
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown, owners
+from valkeyctl.operations.inputs.session import client_of
+from valkeyctl.operations.steps.auth.rotation import PasswordRotation, is_rotation_due
 from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
 from valkeyctl.providers.run import Request
 

@@ -14,14 +14,14 @@ from pulumi import dynamic
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.pods.mutations import with_mutations
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
-from valkeyctl.operations.change import Change, parse_preflight, preflight_keys
-from valkeyctl.operations.cleanup import delete_leftovers
+from valkeyctl.operations.apply.cleanup import delete_leftovers
+from valkeyctl.operations.apply.preparation.sequence import prepare_creation, prepare_update
+from valkeyctl.operations.check import chain
+from valkeyctl.operations.check.lost import is_lost
+from valkeyctl.operations.inputs.change import Change, parse_preflight, preflight_keys
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.operations.observe.surge import has_extra_copy
-from valkeyctl.operations.preflight import chain
-from valkeyctl.operations.preflight.lost import is_lost
-from valkeyctl.operations.preflight.preview import preview
-from valkeyctl.operations.preparation.sequence import prepare_creation, prepare_update
-from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
+from valkeyctl.operations.report.preflight import preview
 from valkeyctl.providers.base import Connection, Props, Provider, ResourceArgs, resource_props, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 from valkeyctl.providers.run import Request
@@ -59,8 +59,8 @@ _UPDATE_KEYS = (
 class PreflightProvider(Provider):
     """The provider of Preflight. Pulumi pickles it by reference, so its import path must not change.
 
-    The checks are in `operations/preflight/`, and change nothing. Only `create` and `update` continue with
-    `operations/preparation/`.
+    The checks are in `operations/check/`, and change nothing. Only `create` and `update` continue with
+    `operations/apply/preparation/`.
     """
 
     one_per_instance = True

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from valkeyctl.operations.props import CONNECTION_KEYS, instance_ref_of
-from valkeyctl.operations.teardown import wait_for_pods_to_stop
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, instance_ref_of
+from valkeyctl.operations.steps.teardown import wait_for_pods_to_stop
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request

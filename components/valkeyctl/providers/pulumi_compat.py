@@ -43,8 +43,8 @@ import pulumi
 
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import UNKNOWN
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import UNKNOWN
 
 #: The versions that the table above was verified with. Error messages recommend them.
 VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.34.2"}

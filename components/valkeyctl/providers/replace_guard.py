@@ -7,8 +7,8 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.kube.api.errors import ApiError
-from valkeyctl.operations.props import CONNECTION_KEYS, InstanceRef, Props, instance_ref_of, is_unknown
-from valkeyctl.operations.session import api_server_of, kube_client
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, InstanceRef, Props, instance_ref_of, is_unknown
+from valkeyctl.operations.inputs.session import api_server_of, kube_client
 from valkeyctl.providers.pulumi_compat import PulumiCompatError
 
 UNAUTHORIZED = 401

@@ -7,9 +7,9 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 
 from valkeyctl.kube.pods.volumes import Claim
+from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.observe.pending import PlannedTemplates
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.updater import Observation
+from valkeyctl.operations.steps.updater import Observation
 from valkeyctl.providers.pulumi_compat import (
     EngineConnection,
     PulumiCompatError,

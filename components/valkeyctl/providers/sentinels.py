@@ -7,8 +7,8 @@ from dataclasses import fields
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.operations.props import SentinelInputs, changed, is_unknown
-from valkeyctl.operations.rollout.sentinels import preview_sentinel_rollout, roll_out_sentinels
+from valkeyctl.operations.inputs.props import SentinelInputs, changed, is_unknown
+from valkeyctl.operations.steps.rollout.sentinels import preview_sentinel_rollout, roll_out_sentinels
 from valkeyctl.providers.base import Connection, Props, Provider, ResourceArgs, resource_props, with_secret_outputs
 from valkeyctl.providers.run import Request
 from valkeyctl.providers.templates import Workload, take_templates, templates_input

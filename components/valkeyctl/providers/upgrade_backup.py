@@ -8,15 +8,15 @@ from pulumi import dynamic
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.operations.backup.upgrade import (
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
+from valkeyctl.operations.inputs.session import API_RETRY_S, client_of
+from valkeyctl.operations.steps.backup.upgrade import (
     PendingUpgrade,
     UpgradeTarget,
     back_up_before,
     pending_upgrade,
     require_backup_possible,
 )
-from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
-from valkeyctl.operations.session import API_RETRY_S, client_of
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request

@@ -12,7 +12,7 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox
 from tests.golden.render import record_config
 from tests.unit.components.recording import Program
-from valkeyctl.operations.namespaces import RESTRICTED
+from valkeyctl.operations.steps.namespaces import RESTRICTED
 
 _PROGRAM = Path(__file__).with_name("pulumi_program.py")
 

@@ -19,7 +19,7 @@ from tests.e2e.harness.s3 import S3Server, s3_server
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import commands
 from valkeyctl.backup.report import Record, RecordType, parse_record
-from valkeyctl.operations.namespaces import RESTRICTED
+from valkeyctl.operations.steps.namespaces import RESTRICTED
 
 pytestmark = pytest.mark.xdist_group("scheduled-backups")
 

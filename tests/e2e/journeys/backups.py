@@ -10,7 +10,7 @@ from tests.e2e.harness.program import Result
 from tests.e2e.harness.scraping import AGENT_PORT, Scraper
 from tests.e2e.journeys import commands, steps
 from valkeyctl.kube.records.status import LastBackup
-from valkeyctl.operations.namespaces import RESTRICTED
+from valkeyctl.operations.steps.namespaces import RESTRICTED
 
 CLAIM = "backups"
 SPEC = {"destination": {"pvc": {"claimName": CLAIM}}}

@@ -146,7 +146,7 @@ def test_a_release_replaces_pods_only_if_their_code_changes(
 
     with (
         release(stack, "# A comment.", PROBE, SENTINEL_PROBE),
-        release(stack, "CHANGED = True", "valkeyctl/operations/update.py"),
+        release(stack, "CHANGED = True", "valkeyctl/operations/apply/update.py"),
     ):
         stack.run("preview", "--expect-no-changes")
 

@@ -23,7 +23,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import desired_state_name
 from valkeyctl.kube.records.status import read_status
-from valkeyctl.operations.output.progress import UpdateFailedError
+from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 

@@ -23,10 +23,10 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.config import verify as config_verify
-from valkeyctl.operations.config.verify import ConfigMismatchError, verify_config, verify_modules
-from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.session import Session
+from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.session import Session
+from valkeyctl.operations.steps.config import verify as config_verify
+from valkeyctl.operations.steps.config.verify import ConfigMismatchError, verify_config, verify_modules
 
 pytestmark = pytest.mark.core
 

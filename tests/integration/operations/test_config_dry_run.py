@@ -29,7 +29,7 @@ from valkey_components.config.render import settings_input, start_input
 from valkey_components.config.versions import SETTINGS
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.settings import loadmodule_directive
-from valkeyctl.operations.config.dry_run import ConfigRejectedError, DryRunResult
+from valkeyctl.operations.steps.config.dry_run import ConfigRejectedError, DryRunResult
 from valkeyctl.providers.preflight import PreflightProvider
 
 __all__ = ["fleet", "servers"]  # fixtures

@@ -19,12 +19,12 @@ from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import TEMPORARY_LABEL
-from valkeyctl.operations import publication
-from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.pods import watch
-from valkeyctl.operations.rollout import surge
-from valkeyctl.operations.rollout.canary import Canary
-from valkeyctl.operations.rollout.execute import ClusterRollout, GroupRollout
+from valkeyctl.operations.apply import publication
+from valkeyctl.operations.steps.pods import watch
+from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedError
+from valkeyctl.operations.steps.rollout import surge
+from valkeyctl.operations.steps.rollout.canary import Canary
+from valkeyctl.operations.steps.rollout.execute import ClusterRollout, GroupRollout
 
 NEW = "r2"
 #: In a cluster, shard 0 has this key.

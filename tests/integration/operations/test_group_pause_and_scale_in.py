@@ -30,7 +30,7 @@ from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
-from valkeyctl.operations.scale_in import replicas as scale_in
+from valkeyctl.operations.steps.scale_in import replicas as scale_in
 from valkeyctl.providers.preflight import PreflightProvider
 
 NAMESPACE = "/api/v1/namespaces/valkey"

@@ -18,8 +18,8 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
-from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.preflight.memory import check_lower_memory
+from valkeyctl.operations.check.memory import check_lower_memory
+from valkeyctl.operations.steps.progress import UpdateFailedError
 
 LIMIT = 32 * MIB
 MAXMEMORY = str(MemoryBudget(LIMIT).maxmemory)

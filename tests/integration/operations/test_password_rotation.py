@@ -28,7 +28,7 @@ from valkeyctl.dataplane.auth.system_secret import EXPIRES_KEY, SystemSecret, de
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.secrets import generate_password
-from valkeyctl.operations.auth.rotation import PasswordRotation, is_rotation_due
+from valkeyctl.operations.steps.auth.rotation import PasswordRotation, is_rotation_due
 
 __all__ = ["fake"]
 

@@ -23,8 +23,8 @@ from tests.unit.kube.pod_builders import PODS, SETS, workload
 from valkeyctl.dataplane.cluster.pause import aof_problems
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.operations import pause
-from valkeyctl.operations.output.progress import UpdateFailedError
+from valkeyctl.operations.steps import pause
+from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 

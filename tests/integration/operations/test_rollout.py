@@ -31,11 +31,11 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.pods import watch as pod_watch
-from valkeyctl.operations.pods.repair import scale_down_drained_shards
-from valkeyctl.operations.rollout import evict
-from valkeyctl.operations.scale_in import replicas as scale_in
+from valkeyctl.operations.steps.pods import watch as pod_watch
+from valkeyctl.operations.steps.pods.repair import scale_down_drained_shards
+from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedError
+from valkeyctl.operations.steps.rollout import evict
+from valkeyctl.operations.steps.scale_in import replicas as scale_in
 from valkeyctl.operations.topology import cluster as cluster_topology
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider

@@ -13,8 +13,8 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.rollout import plan_roles
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations.rollout import evict, execute
-from valkeyctl.operations.scale_in import replicas as scale_in
+from valkeyctl.operations.steps.rollout import evict, execute
+from valkeyctl.operations.steps.scale_in import replicas as scale_in
 
 __all__ = ["env", "two_replicas"]
 

@@ -13,8 +13,8 @@ from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.portforward import DIRECT
-from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.session import SecretDialer, dialer_of
+from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.inputs.session import SecretDialer, dialer_of
 
 pytestmark = pytest.mark.core
 

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations.output.progress import UpdateFailedError
+from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.providers.preflight import PreflightProvider
 
 NEW = "r2"

@@ -21,7 +21,7 @@ from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.connection.client import Client
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.operations.auth.user_check import RulesRejectedError, user_differences
+from valkeyctl.operations.steps.auth.user_check import RulesRejectedError, user_differences
 from valkeyctl.providers.preflight import PreflightProvider
 
 __all__ = ["fleet", "servers"]

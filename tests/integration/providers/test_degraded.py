@@ -20,9 +20,9 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.leases.reconcile import AGENT_TIMING, AgentLock, ensure_lease
-from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.primary import switchover
-from valkeyctl.operations.rollout import execute
+from valkeyctl.operations.steps.primary import switchover
+from valkeyctl.operations.steps.progress import UpdateFailedError
+from valkeyctl.operations.steps.rollout import execute
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
 
 WEBHOOK_IS_DOWN = 500

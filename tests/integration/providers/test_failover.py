@@ -35,12 +35,12 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.labels import INSTANCE_LABEL
 from valkeyctl.kube.records.desired_state import published_release
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
-from valkeyctl.operations import release
-from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.primary.switchover import SwitchoverStrategy
-from valkeyctl.operations.rollout import canary
+from valkeyctl.operations.observe import release
+from valkeyctl.operations.steps.primary.switchover import SwitchoverStrategy
+from valkeyctl.operations.steps.progress import UpdateFailedError
+from valkeyctl.operations.steps.rollout import canary
+from valkeyctl.operations.steps.updater import UpdateContext
 from valkeyctl.operations.topology import replication as replication_topology
-from valkeyctl.operations.updater import UpdateContext
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.version import VERSION
 

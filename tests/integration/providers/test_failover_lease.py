@@ -26,10 +26,10 @@ from valkeyctl.kube.leases.primary import (
     with_holder,
 )
 from valkeyctl.kube.records.status import read_status
-from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.primary import lease as lease_mode
-from valkeyctl.operations.primary.lease import vacate_stale_lease
-from valkeyctl.operations.props import parse_inputs
+from valkeyctl.operations.inputs.props import parse_inputs
+from valkeyctl.operations.steps.primary import lease as lease_mode
+from valkeyctl.operations.steps.primary.lease import vacate_stale_lease
+from valkeyctl.operations.steps.progress import UpdateFailedError
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions-primary"
 

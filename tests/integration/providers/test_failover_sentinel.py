@@ -30,8 +30,8 @@ from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import REVISION_ANNOTATION
-from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.rollout.sentinels import sentinel_set_of
+from valkeyctl.operations.steps.progress import UpdateFailedError
+from valkeyctl.operations.steps.rollout.sentinels import sentinel_set_of
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider

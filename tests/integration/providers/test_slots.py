@@ -21,10 +21,10 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import LeaseHeldError
 from valkeyctl.kube.records.desired_state import read_desired_state
-from valkeyctl.operations import update
-from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.pods import watch as pod_watch
-from valkeyctl.operations.scale_in.shards import ShardStillNeededError
+from valkeyctl.operations.apply import update
+from valkeyctl.operations.steps.pods import watch as pod_watch
+from valkeyctl.operations.steps.progress import UpdateFailedError
+from valkeyctl.operations.steps.scale_in.shards import ShardStillNeededError
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider
 from valkeyctl.providers.run import Run

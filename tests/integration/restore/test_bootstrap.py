@@ -51,8 +51,8 @@ from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.records.status import parse_status, write_bootstrap
-from valkeyctl.operations.bootstrap import lifecycle, lockout
-from valkeyctl.operations.pods.jobs import main_container
+from valkeyctl.operations.steps.bootstrap import lifecycle, lockout
+from valkeyctl.operations.steps.pods.jobs import main_container
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 JOB_STATUS = STATUS.replace("-status", "-backup-status")

@@ -28,8 +28,8 @@ from valkeyctl.kube.endpointslices import slice_path
 from valkeyctl.kube.leases.primary import primary_lease_path
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import write_desired_state
-from valkeyctl.operations.pods import agents
-from valkeyctl.operations.pods.agents import check_agents, replace_rejected_tokens
+from valkeyctl.operations.steps.pods import agents
+from valkeyctl.operations.steps.pods.agents import check_agents, replace_rejected_tokens
 
 POD, PEER = "sessions-s0-0", Member(0, 1)
 ENVIRONMENT = Environment(POD, "valkey", "sessions", "", "", Member(0, 0), architecture="replica")

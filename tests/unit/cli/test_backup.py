@@ -28,7 +28,7 @@ from valkeyctl.kube.records.status import (
     write_last_verification,
     write_status,
 )
-from valkeyctl.operations.pods.jobs import job_from, main_container
+from valkeyctl.operations.steps.pods.jobs import job_from, main_container
 
 NAME, LOCATION = "20260101-000000-abcd", "s3://bucket/shop/carts"
 

@@ -10,7 +10,7 @@ from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.view import Status, View
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.memory.limits import PodLimits
+from valkeyctl.operations.observe.limits import PodLimits
 
 MB = 1_000_000
 

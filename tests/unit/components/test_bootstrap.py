@@ -11,7 +11,7 @@ from tests.unit.components.recording import Program, declare
 from valkey_components.settings import parse
 from valkeyctl.backup.main import _parser  # pyright: ignore[reportPrivateUsage]
 from valkeyctl.kube.records.serialization import decode
-from valkeyctl.operations.props import BootstrapSpec
+from valkeyctl.operations.inputs.props import BootstrapSpec
 
 BUCKET = {"s3": {"bucket": "backups", "credentialsSecret": {"name": "s3"}}}
 SOURCE = {"host": "redis.legacy.svc"}

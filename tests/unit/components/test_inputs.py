@@ -31,7 +31,7 @@ from valkey_components import (
     ValkeySentinel,
 )
 from valkey_components.args.deferred import UnresolvedError, is_plain
-from valkeyctl.operations.props import is_unknown
+from valkeyctl.operations.inputs.props import is_unknown
 
 Wrap = Callable[[Any], Any]
 

@@ -24,7 +24,7 @@ from valkeyctl.kube.records.desired_state import (
     render_desired_state,
     write_desired_state,
 )
-from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import AssignmentInputs
 
 PATH = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
 OWNER = "acme/valkey/prod/sessions"

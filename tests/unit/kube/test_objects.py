@@ -25,8 +25,8 @@ from valkeyctl.kube.records.status import (
     write_status,
 )
 from valkeyctl.kube.secrets import ALPHABET, ensure_passwords, read_credentials
-from valkeyctl.operations import namespaces
-from valkeyctl.operations.namespaces import contents, delete_namespace, ensure_namespace, is_ours
+from valkeyctl.operations.steps import namespaces
+from valkeyctl.operations.steps.namespaces import contents, delete_namespace, ensure_namespace, is_ours
 
 OWNER = "acme/valkey/prod/sessions"
 OTHER = "acme/valkey/dev/sessions"

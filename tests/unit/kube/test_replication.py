@@ -19,7 +19,7 @@ from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
 from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
-from valkeyctl.operations.props import parse_sentinel_config
+from valkeyctl.operations.inputs.props import parse_sentinel_config
 
 LABELS = {"app.kubernetes.io/name": "valkey-sentinel", "app.kubernetes.io/instance": "sessions"}
 INPUTS: dict[str, Any] = {

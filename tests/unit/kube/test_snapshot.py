@@ -8,7 +8,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError
 from valkeyctl.kube.api.snapshot import Snapshot, prefetching
-from valkeyctl.operations.session import client_of, reading_once
+from valkeyctl.operations.inputs.session import client_of, reading_once
 
 ONE, OTHER = (f"/api/v1/namespaces/valkey/configmaps/{name}" for name in ("one", "other"))
 

@@ -21,7 +21,7 @@ from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.pods.workloads import is_outdated, sync_paused
-from valkeyctl.operations.pods.repair import update_autoscaler_annotations
+from valkeyctl.operations.steps.pods.repair import update_autoscaler_annotations
 
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 WITHIN_GRACE, PAST_GRACE = "2999-01-01T00:00:00Z", "2020-01-01T00:00:00Z"

@@ -3,9 +3,9 @@
 from dataclasses import replace
 from unittest.mock import Mock
 
-from valkeyctl.operations.change import Change
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import AssignmentInputs, Props, parse_inputs
+from valkeyctl.operations.inputs.change import Change
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import AssignmentInputs, Props, parse_inputs
 
 
 def change(olds: Props, news: Props, engine: Engine | None = None, *, planning: bool = False) -> Change:

@@ -6,8 +6,8 @@ from tests.unit.operations.rollout_world import pod_of
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.rollout.model import ObservedGroup, RolloutOptions, RolloutStep
-from valkeyctl.operations.rollout.plan import plan_rollout
+from valkeyctl.operations.plan.rollout import plan_rollout
+from valkeyctl.operations.plan.rollout_model import ObservedGroup, RolloutOptions, RolloutStep
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members

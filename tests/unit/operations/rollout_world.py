@@ -12,7 +12,8 @@ from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.rollout.model import (
+from valkeyctl.operations.plan.rollout import plan_rollout
+from valkeyctl.operations.plan.rollout_model import (
     Finished,
     ObservedCluster,
     Replace,
@@ -20,7 +21,6 @@ from valkeyctl.operations.rollout.model import (
     RolloutStep,
     SwitchPrimaries,
 )
-from valkeyctl.operations.rollout.plan import plan_rollout
 
 MAX_STEPS = 200
 

@@ -7,7 +7,7 @@ from policies.checks.images import FIXED_IN
 from tests.unit.components.recording import record
 from valkey_components import FailoverArgs, SentinelArgs, ValkeyFailover, ValkeySentinel
 from valkey_components.config.versions import RELEASES
-from valkeyctl.operations.advisories import ADVISORIES, advisory_warnings
+from valkeyctl.operations.inputs.advisories import ADVISORIES, advisory_warnings
 
 
 def test_warning_names_the_missing_fixes_and_the_release_with_all() -> None:

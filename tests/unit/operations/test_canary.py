@@ -11,8 +11,8 @@ from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.rollout.canary import Canary
-from valkeyctl.operations.rollout.model import Replace, RolloutStep, SwitchPrimaries
+from valkeyctl.operations.plan.rollout_model import Replace, RolloutStep, SwitchPrimaries
+from valkeyctl.operations.steps.rollout.canary import Canary
 
 OLD = PodState(Member(0, 0), "cache-s0-0", "Running", uid="0", code="old", ready=True, outdated=True)
 NEW = PodState(Member(0, 1), "cache-s0-1", "Running", uid="1", code="new", ready=True)

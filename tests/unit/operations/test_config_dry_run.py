@@ -19,8 +19,8 @@ from tests.unit.providers.instance import props
 from tests.unit.providers.requests import first_request
 from valkeyctl.dataplane.errors import ChangeRefusedError, ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.operations.config.dry_run import ConfigRejectedError
-from valkeyctl.operations.preparation import trial
+from valkeyctl.operations.apply.preparation import trial
+from valkeyctl.operations.steps.config.dry_run import ConfigRejectedError
 from valkeyctl.providers.preflight import PreflightProvider
 
 
@@ -60,7 +60,7 @@ UNSCHEDULABLE = pending(
 def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, status: Object, reason: str
 ) -> None:
-    monkeypatch.setattr("valkeyctl.operations.config.dry_run.DRY_RUN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("valkeyctl.operations.steps.config.dry_run.DRY_RUN_TIMEOUT_S", 0.0)
     DryRunNode(fake, lambda _spec: status)
     outcome = dry_run(fake)
     assert outcome.refusal == ""

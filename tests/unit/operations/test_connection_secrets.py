@@ -21,9 +21,9 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import KubeError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.kube.records.desired_state import KEY, render_desired_state
-from valkeyctl.operations.auth import secret_distribution
-from valkeyctl.operations.props import AssignmentInputs, parse_inputs
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.inputs.props import AssignmentInputs, parse_inputs
+from valkeyctl.operations.inputs.session import kube_client
+from valkeyctl.operations.steps.auth import secret_distribution
 
 PASSWORD = "p@ss/wörd: %41#?\n"  # noqa: S105 - test data
 COPIED: dict[str, Any] = {"connectionSecret": {"namespaces": ["shop"]}}

@@ -9,8 +9,8 @@ import pytest
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import DNS_CACHE_S, Member
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.pods.dns import DnsExpiry
-from valkeyctl.operations.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.pods.dns import DnsExpiry
+from valkeyctl.operations.steps.rollout.evict import PodReplacer
 
 
 def pod(age_s: float) -> PodState:

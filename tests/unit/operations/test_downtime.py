@@ -17,8 +17,8 @@ from valkeyctl.dataplane.model import Spec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, write_status
-from valkeyctl.operations import downtime
-from valkeyctl.operations.output.progress import UpdateFailedError
+from valkeyctl.operations.apply import downtime
+from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.providers.downtime import DowntimeProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.version import VERSION

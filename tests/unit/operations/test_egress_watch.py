@@ -15,8 +15,8 @@ from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.pods import egress
-from valkeyctl.operations.pods.egress import EGRESS_TIMEOUT_S, EgressWatch
+from valkeyctl.operations.steps.pods import egress
+from valkeyctl.operations.steps.pods.egress import EGRESS_TIMEOUT_S, EgressWatch
 
 API, PEER, DNS = Destination.API_SERVER, Destination.PEER, Destination.DNS
 Result = set[Destination] | None

@@ -13,11 +13,11 @@ from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.records.desired_state import KEY, parse_desired_state, render_desired_state
-from valkeyctl.operations import update
-from valkeyctl.operations.output.preview import describe_access_changes
-from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.preflight.immutable import refuse_access_change
-from valkeyctl.operations.props import AssignmentInputs, Props, endpoint_outputs, parse_inputs
+from valkeyctl.operations.apply import update
+from valkeyctl.operations.check.immutable import refuse_access_change
+from valkeyctl.operations.inputs.props import AssignmentInputs, Props, endpoint_outputs, parse_inputs
+from valkeyctl.operations.report.lines import describe_access_changes
+from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.operations.topology import external
 from valkeyctl.operations.topology.replication import ReplicationTopology
 

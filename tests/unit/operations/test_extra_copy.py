@@ -17,13 +17,13 @@ from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
+from valkeyctl.operations.inputs.props import AssignmentInputs, ExternalAccess, ExtraCopyMode
 from valkeyctl.operations.observe import surge
 from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.plan.rollout import await_extra_copies
+from valkeyctl.operations.plan.rollout_model import ObservedCluster, Replace
 from valkeyctl.operations.plan.surge import needs_extra_copy
-from valkeyctl.operations.props import AssignmentInputs, ExternalAccess, ExtraCopyMode
-from valkeyctl.operations.rollout.model import ObservedCluster, Replace
-from valkeyctl.operations.rollout.plan import await_extra_copies
-from valkeyctl.operations.rollout.surge import NoRoomError, RoomWatch
+from valkeyctl.operations.steps.rollout.surge import NoRoomError, RoomWatch
 from valkeyctl.providers.preflight import PreflightProvider
 
 DESIRED = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, extra_copy=ExtraCopyMode.PREFERRED)

@@ -11,12 +11,12 @@ from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import ReplicaLink
+from valkeyctl.operations.apply.publication import report_failure
+from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.plan.model import Shape
-from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
-from valkeyctl.operations.publication import report_failure
-from valkeyctl.operations.rollout.execute import ClusterRollout
-from valkeyctl.operations.rollout.model import RolloutOptions
-from valkeyctl.operations.rollout.surge import NoRoomError, RoomWatch
+from valkeyctl.operations.plan.rollout_model import RolloutOptions
+from valkeyctl.operations.steps.rollout.execute import ClusterRollout
+from valkeyctl.operations.steps.rollout.surge import NoRoomError, RoomWatch
 
 REPLICA, EXTRA = Member(0, 1), Member(0, 2)
 DOWN = ReplicaLink(up=False, syncing=False, was_up=False)

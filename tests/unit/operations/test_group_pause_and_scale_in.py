@@ -8,9 +8,9 @@ from tests.unit.dataplane.replication.views import SPEC, A, B, C, change, formed
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.steps import Switchover
-from valkeyctl.operations.pause import SyncState
-from valkeyctl.operations.rollout.model import serving_primary
-from valkeyctl.operations.scale_in.replicas import plan_group_scale_in
+from valkeyctl.operations.plan.rollout_model import serving_primary
+from valkeyctl.operations.steps.pause import SyncState
+from valkeyctl.operations.steps.scale_in.replicas import plan_group_scale_in
 
 
 def behind(view: ReplicationView, by_bytes: int) -> ReplicationView:

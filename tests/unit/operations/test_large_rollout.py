@@ -27,11 +27,8 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import Absent, ReplicaLink, View
 from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout import evict, volumes
-from valkeyctl.operations.rollout.evict import PodReplacer
-from valkeyctl.operations.rollout.execute import Rollout
-from valkeyctl.operations.rollout.model import (
+from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.plan.rollout_model import (
     ObservedInstance,
     ObservedShard,
     PendingWork,
@@ -39,6 +36,9 @@ from valkeyctl.operations.rollout.model import (
     RolloutOptions,
     default_parallel_shards,
 )
+from valkeyctl.operations.steps.rollout import evict, volumes
+from valkeyctl.operations.steps.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.rollout.execute import Rollout
 
 SPEC = spec_of(128, 1)
 TIMEOUT_S = 600.0

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.operations.primary import lease
+from valkeyctl.operations.steps.primary import lease
 
 PRIMARY = Member(0, 0)
 EXTRA = Member(0, 2)

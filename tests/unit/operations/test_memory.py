@@ -14,9 +14,9 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, fit_to_limit
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.memory.limits import PodLimits, limits_of, settings_by_shard
-from valkeyctl.operations.memory.stall import WriteLoad, describe_stall
-from valkeyctl.operations.preflight.memory import Measurement, MemorySpec, evaluate, refuse_lower_default
+from valkeyctl.operations.check.memory import Measurement, MemorySpec, evaluate, refuse_lower_default
+from valkeyctl.operations.observe.limits import PodLimits, limits_of, settings_by_shard
+from valkeyctl.operations.steps.memory.stall import WriteLoad, describe_stall
 
 MB, MEMBER = 1_000_000, Member(0, 0)
 #: A server with 140 MB of data, a tenth of it with a TTL, and a limit of 256Mi.

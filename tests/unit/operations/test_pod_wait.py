@@ -24,8 +24,8 @@ from valkeyctl.kube.pods.state import (
     PodState,
     pod_state_of,
 )
-from valkeyctl.operations.pods import watch as pod_watch
-from valkeyctl.operations.pods.watch import (
+from valkeyctl.operations.steps.pods import watch as pod_watch
+from valkeyctl.operations.steps.pods.watch import (
     STUCK_POD_TIMEOUT_S,
     PodStartDeadline,
     PodWatch,

@@ -13,12 +13,12 @@ from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, planned_lay
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.reconcile.progress import MB, SlotSizes
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.operations.output.preview import (
+from valkeyctl.operations.report.lines import (
     describe_config_changes,
     describe_migration,
     describe_sentinel_changes,
 )
-from valkeyctl.operations.preflight.preview import describe_changes
+from valkeyctl.operations.report.preflight import describe_changes
 
 
 def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:

@@ -25,8 +25,8 @@ from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import read_status
-from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, PhaseLog, ProgressReporter
-from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.steps.progress import TIMEOUT_REMEDY, PhaseLog, ProgressReporter
 from valkeyctl.providers.pulumi_compat import PulumiEngine
 
 STUCK = PodState(Member(3, 0), "sessions-s3-0", "Pending", reason="PodUnschedulable", message="Insufficient cpu")

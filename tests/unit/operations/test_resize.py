@@ -26,18 +26,18 @@ from valkeyctl.kube.pods.resize import ResizePhase, announce_memory_limits, resi
 from valkeyctl.kube.pods.size import in_whole_bytes, server_container, server_status
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, VolumeChange, read_pod_states
 from valkeyctl.kube.pods.volumes import claims_path
-from valkeyctl.operations.change import Change, PodTemplate, parse_preflight
-from valkeyctl.operations.memory.limits import read_limits
-from valkeyctl.operations.memory.servers import ServerMemory
+from valkeyctl.operations.apply.fallback import check_fallback
+from valkeyctl.operations.check.immutable import refuse_unsafe
+from valkeyctl.operations.inputs.change import Change, PodTemplate, parse_preflight
+from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.observe import surge
 from valkeyctl.operations.observe.instance import observe_pods
+from valkeyctl.operations.observe.limits import read_limits
 from valkeyctl.operations.observe.pending import PendingWrites
+from valkeyctl.operations.observe.resize import ResizePlan, in_rounds, plan_resize
+from valkeyctl.operations.observe.servers import ServerMemory
 from valkeyctl.operations.plan.update import plan_update
-from valkeyctl.operations.preflight.immutable import refuse_unsafe
-from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
-from valkeyctl.operations.resize import execute
-from valkeyctl.operations.resize.fallback import check_fallback
-from valkeyctl.operations.resize.plan import ResizePlan, in_rounds, plan_resize
+from valkeyctl.operations.steps.memory import resize as execute
 
 REVISIONS = "/apis/apps/v1/namespaces/valkey/controllerrevisions"
 REPLICA, PRIMARY = MEMBERS = Member(0, 1), Member(0, 0)

@@ -20,9 +20,9 @@ from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.primary.lease import LeaseStrategy
-from valkeyctl.operations.primary.sentinel import SentinelStrategy
-from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.steps.primary.lease import LeaseStrategy
+from valkeyctl.operations.steps.primary.sentinel import SentinelStrategy
 
 TEXT = "any text"
 FIRST, SECOND = Member(0, 0), Member(0, 1)

@@ -16,8 +16,9 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout, p
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations.props import parse_inputs
-from valkeyctl.operations.rollout.model import (
+from valkeyctl.operations.inputs.props import parse_inputs
+from valkeyctl.operations.plan.rollout import plan_meanwhile, plan_rollout, preview_rollout, restart_warning
+from valkeyctl.operations.plan.rollout_model import (
     Await,
     Finished,
     ObservedCluster,
@@ -27,7 +28,6 @@ from valkeyctl.operations.rollout.model import (
     RolloutStep,
     SwitchPrimaries,
 )
-from valkeyctl.operations.rollout.plan import plan_meanwhile, plan_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.topology.cluster import ClusterTopology
 
 S00, S01, S10, S11, S20, S21, S30, S31 = spec_of(4, 1).members

@@ -20,7 +20,8 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Switchover
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.rollout.model import (
+from valkeyctl.operations.plan.rollout import plan_rollout
+from valkeyctl.operations.plan.rollout_model import (
     Await,
     Finished,
     ObservedGroup,
@@ -30,7 +31,6 @@ from valkeyctl.operations.rollout.model import (
     RolloutStep,
     SwitchPrimaries,
 )
-from valkeyctl.operations.rollout.plan import plan_rollout
 from valkeyctl.operations.topology.replication import target_disk_problem
 
 

@@ -14,10 +14,10 @@ from tests.unit.dataplane.cluster.views import formed
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.operations.pods.dns import DnsExpiry
-from valkeyctl.operations.primary.sentinel import SentinelStrategy
-from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
-from valkeyctl.operations.scale_in import replicas as scale_in
+from valkeyctl.operations.steps.pods.dns import DnsExpiry
+from valkeyctl.operations.steps.primary.sentinel import SentinelStrategy
+from valkeyctl.operations.steps.rollout.execute import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.steps.scale_in import replicas as scale_in
 
 SHARDS = 3
 

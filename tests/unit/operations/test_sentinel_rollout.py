@@ -16,15 +16,15 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.auth.pods import list_hashes, servers_using
-from valkeyctl.operations.rollout.model import Await, Finished, Replace
-from valkeyctl.operations.rollout.sentinel_plan import (
+from valkeyctl.operations.plan.rollout_model import Await, Finished, Replace
+from valkeyctl.operations.plan.sentinels import (
     Monitored,
     PrimaryStatus,
     SentinelStep,
     plan_sentinel_rollout,
     unhealthy_names,
 )
+from valkeyctl.operations.steps.auth.pods import list_hashes, servers_using
 
 THREE = tuple(sentinel(ordinal) for ordinal in range(3))
 S0, S1, S2 = THREE
@@ -168,7 +168,7 @@ def test_monitored_servers_are_addressed_by_certificate_host_name(
         dialed.append((endpoint.host, endpoint.address, dialer.credentials.user))
         raise ConnectFailedError("refused")
 
-    monkeypatch.setattr("valkeyctl.operations.auth.pods.Client", refuse)
+    monkeypatch.setattr("valkeyctl.operations.steps.auth.pods.Client", refuse)
     api = connect(fake.kubeconfig, None)
     assert list(list_hashes(api, "direct", servers_using(api, "valkey", "shared-sentinel"))) == ["sessions-s0-0"]
     assert dialed == [("sessions-s0-0.sessions-headless.valkey.svc", "10.0.0.1", "_operator")]

@@ -29,10 +29,10 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.kube.records.desired_state import KEY, SourceConfig, desired_state_path, write_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, write_finished, write_status
-from valkeyctl.operations.live_instance import find_group
-from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.scale_in.replicas import departing_members
-from valkeyctl.operations.scale_in.shards import (
+from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.observe.live_instance import find_group
+from valkeyctl.operations.steps.scale_in.replicas import departing_members
+from valkeyctl.operations.steps.scale_in.shards import (
     ShardState,
     ShardStillNeededError,
     deletion_blocker,
@@ -277,7 +277,7 @@ def test_only_a_published_temporary_replica_needs_no_switchover(api: Api, fake: 
 
 
 def test_only_a_published_source_needs_no_switchover(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.operations.live_instance.dialer_of", Mock())
+    monkeypatch.setattr("valkeyctl.operations.observe.live_instance.dialer_of", Mock())
     state = group_state("o", "sessions", "replica", 1)
     forged = state.with_source(SourceConfig(host="east"))
     write_status(api, "valkey", "sessions", "o", InstanceStatus("Ready", formed=True, desired=forged))

@@ -26,9 +26,9 @@ from valkeyctl.dataplane.view import Absent, Phase, ReplicaLink, Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
-from valkeyctl.operations.preflight.checks import check_source
-from valkeyctl.operations.props import parse_inputs
-from valkeyctl.operations.rollout.model import Replace
+from valkeyctl.operations.check.checks import check_source
+from valkeyctl.operations.inputs.props import parse_inputs
+from valkeyctl.operations.plan.rollout_model import Replace
 from valkeyctl.operations.topology.replication import describe_promotion
 from valkeyctl.operations.topology.source.preview import LiveSource, describe_changes
 from valkeyctl.operations.topology.source.rules import IDLE_S, cutover_obstacle, promotion_obstacle

@@ -14,8 +14,8 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 from valkeyctl.dataplane.view import Unreachable, UnreachableReason
 from valkeyctl.kube.pods.state import NODE_LOST, pod_state_of
-from valkeyctl.operations.rollout.model import ObservedCluster, ObservedGroup, ObservedInstance
-from valkeyctl.operations.rollout.stranded import may_be_stranded, stranded_members, stranded_sentinels
+from valkeyctl.operations.plan.rollout_model import ObservedCluster, ObservedGroup, ObservedInstance
+from valkeyctl.operations.plan.stranded import may_be_stranded, stranded_members, stranded_sentinels
 
 PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
 LOST = {"reason": NODE_LOST}

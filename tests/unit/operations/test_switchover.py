@@ -19,8 +19,8 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Demote
 from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelsView
 from valkeyctl.dataplane.sentinel.state import primary_reported_by
-from valkeyctl.operations.primary.sentinel import SentinelStrategy
-from valkeyctl.operations.primary.switchover import spec_with_fresh_primary
+from valkeyctl.operations.steps.primary.sentinel import SentinelStrategy
+from valkeyctl.operations.steps.primary.switchover import spec_with_fresh_primary
 
 BEFORE = watched().view()
 

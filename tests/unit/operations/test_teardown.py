@@ -32,8 +32,8 @@ from valkeyctl.kube.records.status import (
     write_bootstrap_progress,
     write_status,
 )
-from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.teardown import (
+from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.steps.teardown import (
     MAX_FULL_COPIES,
     RETAINED_STATE_ANNOTATION,
     read_retained_state,

@@ -14,11 +14,11 @@ from tests.unit.kube.ownership import owned
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine, Steps
-from valkeyctl.operations import update
-from valkeyctl.operations.props import InstanceRef, changed, parse_inputs
-from valkeyctl.operations.session import hold_update_lease
+from valkeyctl.operations.apply import update
+from valkeyctl.operations.inputs.props import InstanceRef, changed, parse_inputs
+from valkeyctl.operations.inputs.session import hold_update_lease
+from valkeyctl.operations.steps.updater import Observation, data_loss_blocker
 from valkeyctl.operations.topology.cluster import ClusterTopology
-from valkeyctl.operations.updater import Observation, data_loss_blocker
 from valkeyctl.providers.pulumi_compat import PulumiEngine
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"

@@ -12,6 +12,7 @@ from tests.budget import examples
 from tests.unit.operations.rollout_world import pod_of
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange
+from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.plan.model import (
     History,
     Migrate,
@@ -26,7 +27,6 @@ from valkeyctl.operations.plan.model import (
     Surge,
 )
 from valkeyctl.operations.plan.update import plan_update
-from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 
 MAX_STAGES = 10
 

@@ -18,8 +18,8 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.operations.rollout.model import Finished
-from valkeyctl.operations.rollout.plan import migration_waits_for_rollout
+from valkeyctl.operations.plan.rollout import migration_waits_for_rollout
+from valkeyctl.operations.plan.rollout_model import Finished
 
 OLD, NEW = "8.1.8", "9.1.2"
 

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
 from valkeyctl.operations.observe.volumes import wanted_template
-from valkeyctl.operations.rollout.model import Await, Finished, Refuse, Replace, rollout_pods
+from valkeyctl.operations.plan.rollout_model import Await, Finished, Refuse, Replace, rollout_pods
 
 STORAGE = Storage("1Gi")
 

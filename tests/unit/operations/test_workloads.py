@@ -24,13 +24,13 @@ from valkeyctl.dataplane.view import Absent, View
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
-from valkeyctl.operations.live_instance import shard_sizes
-from valkeyctl.operations.pods.repair import drained_shards, restore_replica_counts, scale_down_drained_shards
-from valkeyctl.operations.preflight.immutable import refuse_workload_kind_change
-from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout import evict
-from valkeyctl.operations.rollout.evict import Evictor
-from valkeyctl.operations.rollout.model import Replace
+from valkeyctl.operations.check.immutable import refuse_workload_kind_change
+from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.observe.live_instance import shard_sizes
+from valkeyctl.operations.plan.rollout_model import Replace
+from valkeyctl.operations.steps.pods.repair import drained_shards, restore_replica_counts, scale_down_drained_shards
+from valkeyctl.operations.steps.rollout import evict
+from valkeyctl.operations.steps.rollout.evict import Evictor
 
 MEMBER = Member(0, 0)
 POD, DEPLOYMENT = f"{PODS}/sessions-s0-0-5d9c-x7k2p", f"{DEPLOYMENTS}/sessions-s0-0"

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.operations import session
+from valkeyctl.operations.inputs import session
 from valkeyctl.providers.base import Provider
 from valkeyctl.providers.run import Run
 

@@ -1,6 +1,6 @@
 """A request for tests that call a provider's hook directly."""
 
-from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.providers.pulumi_compat import PulumiEngine
 from valkeyctl.providers.replace_guard import ResourceKey
 from valkeyctl.providers.run import Request, Run

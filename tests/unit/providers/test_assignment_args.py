@@ -6,7 +6,7 @@ from valkey_components import ClusterArgs, FailoverArgs
 from valkey_components.cluster import ClusterServers
 from valkey_components.failover import FailoverServers
 from valkey_components.inputs import Inputs
-from valkeyctl.operations.props import CONNECTION_KEYS, input_keys
+from valkeyctl.operations.inputs.props import CONNECTION_KEYS, input_keys
 from valkeyctl.providers.base import Connection, resource_props
 
 

@@ -18,7 +18,7 @@ from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, render_status
-from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
+from valkeyctl.operations.steps.teardown import RETAINED_STATE_ANNOTATION
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider
 from valkeyctl.providers.certificate import IssuedCertificateProvider
@@ -439,8 +439,8 @@ def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, mon
     result = {"backup": "latest", "slots": list(scaled.values())}
     job = {"metadata": {"labels": {}}, "spec": {"template": {"spec": {"containers": [{"name": "job"}]}}}}
     template = {"metadata": {"name": "t", "namespace": "valkey", "uid": "1"}, "spec": {"jobTemplate": job}}
-    monkeypatch.setattr("valkeyctl.operations.bootstrap.lifecycle.read_template", lambda *_: template)
-    monkeypatch.setattr("valkeyctl.operations.bootstrap.lifecycle.run_job", lambda *_, **__: result)
+    monkeypatch.setattr("valkeyctl.operations.steps.bootstrap.lifecycle.read_template", lambda *_: template)
+    monkeypatch.setattr("valkeyctl.operations.steps.bootstrap.lifecycle.run_job", lambda *_, **__: result)
     monkeypatch.setattr("valkeyctl.providers.assignment.update", lambda *_, **__: {"formed": True})
     provider, news = SlotAssignmentProvider(), props(fake, **INPUTS, bootstrap={"origin": "o", "backup": "latest"})
     inputs = provider.on_check({}, news, first_request())

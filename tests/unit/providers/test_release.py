@@ -12,8 +12,9 @@ from valkeyctl.cli.main import app
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.compatibility import RELEASE, IncompatibleReleaseError, is_newer
 from valkeyctl.kube.records.desired_state import KEY, upsert_config_map
-from valkeyctl.operations import publication, release
-from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.apply import publication
+from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.observe import release
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.version import VERSION
 

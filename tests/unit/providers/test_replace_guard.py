@@ -14,7 +14,7 @@ from tests.unit.operations.changes import change
 from tests.unit.providers.instance import OBJECTS, OTHER, OWNER, SECRET, SET, STATUS, props
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.operations.preflight.immutable import refuse_replaced_provider
+from valkeyctl.operations.check.immutable import refuse_replaced_provider
 from valkeyctl.providers import base
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.password import PasswordProvider

@@ -8,7 +8,7 @@ from valkeyctl.dataplane.auth.acl import RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import PASSWORD_KEY, SOURCE_SECRETS_DIR
 from valkeyctl.kube.records.desired_state import SourceConfig
-from valkeyctl.operations.props import BootstrapSpec
+from valkeyctl.operations.inputs.props import BootstrapSpec
 
 from ...args.backup import Destination
 from ...args.bootstrap import Bootstrap, Source, SourceServer, SourceTls

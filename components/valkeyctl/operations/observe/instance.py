@@ -6,14 +6,14 @@ from dataclasses import dataclass
 
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
+from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.observe.pending import PendingWrites
+from valkeyctl.operations.observe.resize import ResizePlan, plan_headroom, plan_resize
 from valkeyctl.operations.observe.surge import find_obstacle
 from valkeyctl.operations.observe.volumes import VolumeTracker
 from valkeyctl.operations.plan.model import Observed, Shape
+from valkeyctl.operations.plan.rollout_model import Pods
 from valkeyctl.operations.plan.surge import needs_extra_copy
-from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.resize.plan import ResizePlan, plan_headroom, plan_resize
-from valkeyctl.operations.rollout.model import Pods
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,7 @@ from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.pods.volumes import Claim, claim_name
 from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
-from valkeyctl.operations.rollout.model import Pods, rollout_pods
+from valkeyctl.operations.plan.rollout_model import Pods, rollout_pods
 
 #: These annotations follow `replicas`, and an update patches them into running Pods.
 _PATCHED = (ONLY_COPY_ANNOTATION, EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION)

@@ -22,9 +22,9 @@ from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.secrets import read_certificates
+from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef
+from valkeyctl.operations.inputs.session import read_published_state
 from valkeyctl.operations.observe.quota import find_shortfall, usage_of
-from valkeyctl.operations.props import AssignmentInputs, InstanceRef
-from valkeyctl.operations.session import read_published_state
 
 
 def read_surge(api: Api, ref: InstanceRef, replicas: int, status: InstanceStatus | None) -> int:

@@ -10,7 +10,7 @@ from typing import ClassVar
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
-from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import AssignmentInputs
 
 
 class PendingMigration(Enum):

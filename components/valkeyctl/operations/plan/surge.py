@@ -11,8 +11,8 @@ from collections.abc import Collection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
+from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.plan.model import History, Observed, Replace, Shape, SurgeSize
-from valkeyctl.operations.props import AssignmentInputs, ExtraCopyMode
 
 
 def plan_surge(desired: AssignmentInputs, observed: Observed, history: History) -> SurgeSize:

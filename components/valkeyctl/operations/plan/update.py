@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.plan.model import (
     History,
     Migrate,
@@ -23,7 +24,6 @@ from valkeyctl.operations.plan.model import (
     UpdatePlan,
 )
 from valkeyctl.operations.plan.surge import added_members, lacks_volumes, plan_surge
-from valkeyctl.operations.props import AssignmentInputs
 
 _NO_HISTORY = History()
 

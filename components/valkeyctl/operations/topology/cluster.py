@@ -45,26 +45,26 @@ from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.memory.limits import settings_by_shard
+from valkeyctl.operations.inputs.props import Props, endpoint_outputs
+from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
-from valkeyctl.operations.output.progress import Health
+from valkeyctl.operations.observe.limits import settings_by_shard
 from valkeyctl.operations.plan.model import PendingMigration, Shape
-from valkeyctl.operations.plan.update import plan_update
-from valkeyctl.operations.pods.repair import drained_workloads, scale_down_drained_shards
-from valkeyctl.operations.pods.watch import check_overloaded
-from valkeyctl.operations.props import Props, endpoint_outputs
-from valkeyctl.operations.rollout.canary import migration_waits_for_code
-from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout, with_placed_primaries
-from valkeyctl.operations.rollout.model import (
+from valkeyctl.operations.plan.rollout import migration_waits_for_rollout, preview_rollout, restart_warning
+from valkeyctl.operations.plan.rollout_model import (
     ObservedCluster,
     Pods,
     RolloutOptions,
     default_parallel_shards,
     rollout_pods,
 )
-from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
-from valkeyctl.operations.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
-from valkeyctl.operations.updater import (
+from valkeyctl.operations.plan.update import plan_update
+from valkeyctl.operations.steps.pods.repair import drained_workloads, scale_down_drained_shards
+from valkeyctl.operations.steps.pods.watch import check_overloaded
+from valkeyctl.operations.steps.progress import Health
+from valkeyctl.operations.steps.rollout.canary import migration_waits_for_code
+from valkeyctl.operations.steps.rollout.execute import ClusterPlanner, ClusterRollout, with_placed_primaries
+from valkeyctl.operations.steps.updater import (
     DriftQuery,
     MigrationEstimate,
     Observation,

@@ -16,10 +16,10 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CLUSTER, INSTANCE_LABEL, external_service_name
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.props import AssignmentInputs, ExternalAccess
-from valkeyctl.operations.updater import Topology
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import AssignmentInputs, ExternalAccess
+from valkeyctl.operations.steps.progress import UpdateFailedError
+from valkeyctl.operations.steps.updater import Topology
 
 _POLL_INTERVAL_S = 1.0
 

@@ -44,43 +44,41 @@ from valkeyctl.kube.replication import (
     observe_replication_group,
 )
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
-from valkeyctl.operations.live_instance import recorded_sentinels
+from valkeyctl.operations.inputs.props import AssignmentInputs, Props, SwitchoverSpec, endpoint_outputs
+from valkeyctl.operations.inputs.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
-from valkeyctl.operations.output.progress import Health
+from valkeyctl.operations.observe.live_instance import recorded_sentinels
 from valkeyctl.operations.plan.model import Shape
-from valkeyctl.operations.plan.update import plan_update
-from valkeyctl.operations.pods.watch import check_overloaded
-from valkeyctl.operations.pods.zones import are_zone_hints_outdated, changed_zone_hints, zone_hints_warning
-from valkeyctl.operations.primary.lease import vacate_stale_lease, vacate_unused_lease
-from valkeyctl.operations.primary.mode import open_strategy
-from valkeyctl.operations.primary.sentinel import reconcile_sentinels
-from valkeyctl.operations.primary.switchover import (
-    SWITCHOVER_TIMEOUT_S,
-    GroupLoop,
-    GroupPlanner,
-    SwitchoverStrategy,
-    spec_with_fresh_primary,
-)
-from valkeyctl.operations.props import AssignmentInputs, Props, SwitchoverSpec, endpoint_outputs
-from valkeyctl.operations.rollout.evict import PodReplacer
-from valkeyctl.operations.rollout.execute import GroupRollout
-from valkeyctl.operations.rollout.model import (
+from valkeyctl.operations.plan.rollout import preview_rollout, restart_warning
+from valkeyctl.operations.plan.rollout_model import (
     ObservedGroup,
     RolloutOptions,
     group_switchover_candidate,
     rollout_pods,
     serving_primary,
 )
-from valkeyctl.operations.rollout.plan import preview_rollout, restart_warning
-from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
-from valkeyctl.operations.teardown import (
+from valkeyctl.operations.plan.update import plan_update
+from valkeyctl.operations.steps.pods.watch import check_overloaded
+from valkeyctl.operations.steps.pods.zones import are_zone_hints_outdated, changed_zone_hints, zone_hints_warning
+from valkeyctl.operations.steps.primary.lease import vacate_stale_lease, vacate_unused_lease
+from valkeyctl.operations.steps.primary.mode import open_strategy
+from valkeyctl.operations.steps.primary.sentinel import reconcile_sentinels
+from valkeyctl.operations.steps.primary.switchover import (
+    SWITCHOVER_TIMEOUT_S,
+    GroupLoop,
+    GroupPlanner,
+    SwitchoverStrategy,
+    spec_with_fresh_primary,
+)
+from valkeyctl.operations.steps.progress import Health
+from valkeyctl.operations.steps.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.rollout.execute import GroupRollout
+from valkeyctl.operations.steps.teardown import (
     clear_endpoints,
     leave_previous_sentinels,
     leave_shared_sentinels,
 )
-from valkeyctl.operations.topology.source.reports import current_source
-from valkeyctl.operations.topology.source.update import SourceUpdate
-from valkeyctl.operations.updater import (
+from valkeyctl.operations.steps.updater import (
     DriftQuery,
     Observation,
     Topology,
@@ -90,6 +88,8 @@ from valkeyctl.operations.updater import (
     data_loss_blocker,
     health_outputs,
 )
+from valkeyctl.operations.topology.source.reports import current_source
+from valkeyctl.operations.topology.source.update import SourceUpdate
 
 FINAL_OBSERVATION_TIMEOUT_S = 15.0
 """Seconds for which the final observation is repeated if it is not Ready: five attempts if a member times out."""

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.components.manifests.validation import config_problems
 from tests.unit.components.recording import declare, declare_once
 from valkey_components.args.modules import bundle_warning
-from valkeyctl.operations.output.preview import describe_config_changes
+from valkeyctl.operations.report.lines import describe_config_changes
 
 JSON, SEARCH = "/usr/lib/valkey/libjson.so", "/opt/modules/libsearch.so"
 

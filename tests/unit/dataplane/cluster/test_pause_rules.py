@@ -24,7 +24,7 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.info import aof_problem, disk_problem, persistence_problem
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Peer, View
-from valkeyctl.operations.pause import SyncState
+from valkeyctl.operations.steps.pause import SyncState
 
 ALL = frozenset(SPEC.members)
 

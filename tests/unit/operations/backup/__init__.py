@@ -1,1 +1,1 @@
-"""Unit tests of `valkeyctl.operations.backup`."""
+"""Unit tests of `valkeyctl.operations.steps.backup`."""

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import FakeJobs
-from valkeyctl.operations.backup import runner
+from valkeyctl.operations.steps.backup import runner
 
 
 @pytest.fixture

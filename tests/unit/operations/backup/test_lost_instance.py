@@ -9,9 +9,9 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, FakeJobs, cron_job
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import AssignmentInputs, BootstrapSpec
-from valkeyctl.operations.update import check_first_contents
+from valkeyctl.operations.apply.update import check_first_contents
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec
 
 NAME = "20260101-000000-abcd"
 BACKUP = {"name": NAME, "namespace": NAMESPACE, "instance": INSTANCE, "owner": "old", "keys": 5, "sizeBytes": 500}

@@ -17,9 +17,9 @@ from valkeyctl.dataplane import deadline, wait
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.operations.backup import runner
-from valkeyctl.operations.backup.diagnosis import JobFailedError, JobStalledError, JobStartError
-from valkeyctl.operations.pods.jobs import job_from, main_container
+from valkeyctl.operations.steps.backup import runner
+from valkeyctl.operations.steps.backup.diagnosis import JobFailedError, JobStalledError, JobStartError
+from valkeyctl.operations.steps.pods.jobs import job_from, main_container
 
 NAME = "carts-job"
 SECONDS_PER_POLL = 60

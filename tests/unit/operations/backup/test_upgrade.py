@@ -16,7 +16,7 @@ from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.desired_state import ensure_desired_state
 from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.kube.records.status import InstanceStatus, write_bootstrap, write_status
-from valkeyctl.operations.backup.diagnosis import JobFailedError
+from valkeyctl.operations.steps.backup.diagnosis import JobFailedError
 from valkeyctl.providers.upgrade_backup import UpgradeBackupProvider
 
 OLD, NEW = "valkey/valkey:8.1.8", "valkey/valkey:9.1.2"

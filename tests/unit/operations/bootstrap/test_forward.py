@@ -13,8 +13,8 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Address
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.portforward import TunnelError
-from valkeyctl.operations.bootstrap import forward
-from valkeyctl.operations.bootstrap.forward import Forwarder, ServiceName, service_names
+from valkeyctl.operations.steps.bootstrap import forward
+from valkeyctl.operations.steps.bootstrap.forward import Forwarder, ServiceName, service_names
 
 
 @pytest.mark.parametrize(

@@ -1,1 +1,1 @@
-"""Unit tests of `valkeyctl.operations.preflight`."""
+"""Unit tests of `valkeyctl.operations.check`."""

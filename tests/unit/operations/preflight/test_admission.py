@@ -12,8 +12,8 @@ from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import storage_inputs
 from valkeyctl.dataplane.errors import ChangeRefusedError
-from valkeyctl.operations.change import parse_preflight
-from valkeyctl.operations.preflight.pod_templates import check_restricted_endpoints, find_mutations
+from valkeyctl.operations.check.pod_templates import check_restricted_endpoints, find_mutations
+from valkeyctl.operations.inputs.change import parse_preflight
 
 Mutate = Callable[[Object], None]
 

@@ -12,12 +12,12 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.ownership import ObjectRef, delete_owned
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
-from valkeyctl.operations.change import parse_preflight
-from valkeyctl.operations.preflight.checks import (
+from valkeyctl.operations.check.checks import (
     KubernetesTooOldError,
     check_kubernetes_version,
 )
-from valkeyctl.operations.props import UNKNOWN
+from valkeyctl.operations.inputs.change import parse_preflight
+from valkeyctl.operations.inputs.props import UNKNOWN
 from valkeyctl.providers.preflight import PreflightProvider
 
 

@@ -18,11 +18,11 @@ from valkeyctl.kube.pods.diagnosis import pending_rollout, pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import VolumeChange, read_pod_states
 from valkeyctl.kube.records.storage import Storage
-from valkeyctl.operations.preflight.deleted_claims import refuse_unless_movable, warn_of_deleted_claims
-from valkeyctl.operations.preflight.preview import preview
-from valkeyctl.operations.preparation.objects import retain_deleted_volumes, wait_for_terminating
-from valkeyctl.operations.rollout.volumes import VolumeReplacer
-from valkeyctl.operations.teardown import begin_deletion
+from valkeyctl.operations.apply.preparation.objects import retain_deleted_volumes, wait_for_terminating
+from valkeyctl.operations.check.deleted_claims import refuse_unless_movable, warn_of_deleted_claims
+from valkeyctl.operations.report.preflight import preview
+from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
+from valkeyctl.operations.steps.teardown import begin_deletion
 
 NAME = "data-sessions-s0-0"
 CLAIM = f"{NAMESPACE}/persistentvolumeclaims/{NAME}"

@@ -11,8 +11,8 @@ from tests.unit.operations.changes import change
 from valkeyctl.dataplane.errors import ChangeRefusedError, InvalidSlotsError
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.preflight.immutable import planned_inputs, refuse_move, refuse_unsafe
-from valkeyctl.operations.props import owners
+from valkeyctl.operations.check.immutable import planned_inputs, refuse_move, refuse_unsafe
+from valkeyctl.operations.inputs.props import owners
 
 THREE = {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
 FORMED = InstanceStatus("Ready", layout=THREE, formed=True)

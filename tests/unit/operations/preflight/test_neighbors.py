@@ -22,7 +22,7 @@ from valkeyctl.kube.labels import (
     instance_labels,
 )
 from valkeyctl.kube.ownership import kind_path
-from valkeyctl.operations.preflight.neighbors import check_selectors
+from valkeyctl.operations.check.neighbors import check_selectors
 
 BUDGET = "PodDisruptionBudget"
 VERSIONS = {BUDGET: "policy/v1", "StatefulSet": "apps/v1", "Deployment": "apps/v1"}

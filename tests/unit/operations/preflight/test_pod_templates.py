@@ -14,8 +14,8 @@ from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import storage_inputs
 from tests.unit.providers.requests import first_request
 from valkeyctl.kube.labels import OWNER_ANNOTATION, instance_labels
-from valkeyctl.operations.preflight.pod_templates import PodRejectedError
-from valkeyctl.operations.preparation.objects import delete_replaced_budgets
+from valkeyctl.operations.apply.preparation.objects import delete_replaced_budgets
+from valkeyctl.operations.check.pod_templates import PodRejectedError
 from valkeyctl.providers.preflight import PreflightProvider
 
 TEMPLATE: Object = {

@@ -13,7 +13,7 @@ from tests.unit.operations.changes import change
 from tests.unit.providers.instance import NAMESPACE, OWNER, STATUS, props
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.labels import instance_labels
-from valkeyctl.operations.preflight import chain
+from valkeyctl.operations.check import chain
 
 
 def containers(memory_mib: int) -> Object:

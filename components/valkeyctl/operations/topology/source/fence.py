@@ -31,13 +31,13 @@ from valkeyctl.kube.records.desired_state import DesiredState, SourceConfig, wri
 from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.records.status import write_source
-from valkeyctl.operations.bootstrap.lifecycle import take_safety_backup
-from valkeyctl.operations.bootstrap.lockout import Lockout
-from valkeyctl.operations.session import ReplicationSession
-from valkeyctl.operations.teardown import leave_sentinels
+from valkeyctl.operations.inputs.session import ReplicationSession
+from valkeyctl.operations.steps.bootstrap.lifecycle import take_safety_backup
+from valkeyctl.operations.steps.bootstrap.lockout import Lockout
+from valkeyctl.operations.steps.teardown import leave_sentinels
+from valkeyctl.operations.steps.updater import UpdateContext
 from valkeyctl.operations.topology.source.reports import ReportPoller, request_reports
 from valkeyctl.operations.topology.source.rules import failback_error
-from valkeyctl.operations.updater import UpdateContext
 
 STEP_TIMEOUT_S = 60.0
 """Seconds for the members to respond, and for the standby to come within `MAX_DRAIN_BYTES` of the primary."""

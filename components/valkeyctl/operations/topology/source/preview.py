@@ -14,11 +14,11 @@ from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
-from valkeyctl.operations.bootstrap.preview import preview_first_sync
-from valkeyctl.operations.live_instance import LiveGroup, find_group
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.session import REPLY_TIMEOUT_S
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S
+from valkeyctl.operations.observe.live_instance import LiveGroup, find_group
+from valkeyctl.operations.steps.bootstrap.preview import preview_first_sync
 from valkeyctl.operations.topology.source import reports
 from valkeyctl.operations.topology.source.rules import (
     cutover_obstacle,

@@ -17,9 +17,9 @@ from valkeyctl.kube.api.portforward import DIRECT, SocketLike, open_tunnel
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.serialization import decode
-from valkeyctl.operations.pods.agents import request_agent
-from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.session import read_published_state
+from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.inputs.session import read_published_state
+from valkeyctl.operations.steps.pods.agents import request_agent
 
 PROBLEM_TIMEOUT_S = 10.0
 """Seconds for which a problem must persist before the update fails. A new Role or NetworkPolicy takes effect later."""

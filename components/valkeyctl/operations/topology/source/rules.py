@@ -11,7 +11,7 @@ from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
-from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import AssignmentInputs
 
 IDLE_S = 3.0
 """Seconds without a write after which the source's clients count as stopped."""

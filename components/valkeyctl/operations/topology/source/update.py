@@ -22,8 +22,9 @@ from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.records.desired_state import SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.records.status import write_source
-from valkeyctl.operations.primary.switchover import GroupLoop
-from valkeyctl.operations.session import ReplicationSession, read_published_state
+from valkeyctl.operations.inputs.session import ReplicationSession, read_published_state
+from valkeyctl.operations.steps.primary.switchover import GroupLoop
+from valkeyctl.operations.steps.updater import UpdateContext
 from valkeyctl.operations.topology.source import reports
 from valkeyctl.operations.topology.source.fence import Fence
 from valkeyctl.operations.topology.source.rules import (
@@ -34,7 +35,6 @@ from valkeyctl.operations.topology.source.rules import (
     promotion_obstacle,
     reverts_fence,
 )
-from valkeyctl.operations.updater import UpdateContext
 
 _POLL_S = 0.1
 _CONSENT = "To cut over with the data that has arrived so far, set `allowDataLoss: true` for this `pulumi up`."

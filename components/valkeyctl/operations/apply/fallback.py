@@ -1,0 +1,58 @@
+"""The checks of the temporary replicas that `Preflight` cannot foresee, as after a resize in place has failed."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.dataplane.model import pod_name
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.volumes import claim_name, read_claims
+from valkeyctl.kube.pods.workloads import name_of, storage_of, template_of
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.observe.surge import certificate_obstacle
+from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.steps.pods.trial import Trial, replica_pod, run_at_once, trial_inputs
+from valkeyctl.operations.steps.rollout.surge import refuse_retained_claims
+
+_REVERT = "or revert the change. Until then, a Pod that is recreated gets the new template."
+
+
+def check_fallback(
+    desired: AssignmentInputs, discovery: MemberDiscovery, pods: Collection[PodState], engine: Engine
+) -> None:
+    """Raise ChangeRefusedError if temporary replicas for `pods`, the only members of their shards, could not run.
+
+    Starts a trial Pod for each. Also raises KubeError.
+    """
+    members = Shape(surge=1).of(desired).temporary_members
+    api = discovery.api
+    names = [pod_name(desired.instance, member) for member in members]
+    if any(pod.has_claim for pod in pods):
+        refuse_retained_claims(list(map(claim_name, names)), read_claims(api, desired.namespace), desired.namespace)
+    if obstacle := certificate_obstacle(desired, api, names):
+        raise ChangeRefusedError(
+            "cannot add a temporary replica for a Pod that must be replaced",
+            cause=obstacle,
+            remedy=f"Add the Pods with ordinal 1 to the certificate's subject alternative names, {_REVERT}",
+        )
+    workload = min(discovery.workloads(), key=name_of)
+    spec = template_of(workload)["spec"]
+    storage = desired.volumes or storage_of(workload)
+    trials = [
+        Trial(
+            f"the temporary replica {member}",
+            replica_pod(spec, member.shard, storage, api.added_metadata),
+            f"Make room for one more Pod per shard, {_REVERT}",
+        )
+        for member in members
+    ]
+    try:
+        run_at_once(trials, trial_inputs(desired.ref, workload, desired.timeout_s), engine)
+    except ChangeRefusedError as error:
+        error.what = (
+            "Kubernetes can neither update every Pod in place nor provide a temporary replica; no Pod was replaced"
+        )
+        raise

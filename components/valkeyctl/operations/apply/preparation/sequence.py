@@ -1,0 +1,59 @@
+"""The order of the preparations. A preview runs none of them.
+
+The dry runs and trials belong here rather than to the checks, because they start Jobs or send commands to a server.
+"""
+
+from __future__ import annotations
+
+from valkeyctl.operations.apply.preparation import objects
+from valkeyctl.operations.apply.preparation.trial import run_trials
+from valkeyctl.operations.check.immutable import refuse_topology_change
+from valkeyctl.operations.inputs.change import Change
+from valkeyctl.operations.steps.auth import secret_distribution
+from valkeyctl.operations.steps.config.dry_run import dry_run_config, dry_run_sentinel_image
+from valkeyctl.operations.steps.pause import pause_or_resume
+from valkeyctl.operations.steps.scale_in.replicas import prepare_scale_in
+from valkeyctl.operations.steps.scale_in.shards import require_shard_capacity
+
+
+def prepare_creation(change: Change) -> None:
+    """Prepare a new or adopted instance. Idempotent. Raises the ValkeyctlError of the first step that fails."""
+    objects.wait_for_terminating(change)
+    objects.update_added_metadata(change)
+    objects.release_field_managers(change)
+    if change.new.has_servers:
+        refuse_topology_change(change)  # Again, now that the terminating objects are gone.
+
+    dry_run_config(change)
+    dry_run_sentinel_image(change)
+
+    objects.resize_claims(change)
+    if change.new.has_servers:
+        objects.ensure_shared_objects(change)
+        pause_or_resume(change)
+
+
+def prepare_update(change: Change) -> None:
+    """Prepare an instance for new workloads. Idempotent. Raises the ValkeyctlError of the first step that fails.
+
+    Switchovers and a pause cannot wait: Pulumi updates the workloads next, and they stop Pods regardless of role.
+    """
+    objects.retain_deleted_volumes(change)
+    objects.wait_for_terminating(change)
+    objects.update_added_metadata(change)
+    objects.delete_replaced_budgets(change)
+
+    dry_run_config(change)
+    dry_run_sentinel_image(change)
+    require_shard_capacity(change)
+    run_trials(change)
+
+    if change.new.has_servers:
+        objects.ensure_shared_objects(change)
+        prepare_scale_in(change)
+    # After the steps that can take long, because only a saved update lets a revert remove the marks.
+    objects.mark_outdated(change)
+    objects.resize_claims(change)
+    if change.new.has_servers:
+        pause_or_resume(change)
+        secret_distribution.release(change)

@@ -1,0 +1,135 @@
+"""The checks of `Preflight` in their order, with the phases in which each of them runs.
+
+A refusal must come from `Preflight`, because Pulumi writes the instance's other resources as soon as it has passed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from enum import Flag, auto
+from typing import Any, NamedTuple
+
+from valkeyctl.kube.pods.volumes import Claim
+from valkeyctl.operations.check import (
+    checks,
+    conflicts,
+    deleted_claims,
+    immutable,
+    lost,
+    memory,
+    neighbors,
+    pod_templates,
+    prefetch,
+    quota,
+    storage,
+    surge,
+    tls,
+    volumes,
+)
+from valkeyctl.operations.inputs.change import Change
+from valkeyctl.operations.inputs.session import reading_once
+from valkeyctl.operations.observe.surge import has_extra_copy
+from valkeyctl.operations.steps.auth import secret_distribution
+
+
+class Phase(Flag):
+    """A call of the provider. `check` runs in a preview too, and is partial while an input is unknown."""
+
+    PARTIAL_CHECK = auto()
+    CHECK = auto()
+    CREATE = auto()
+    UPDATE = auto()
+
+
+class Check(NamedTuple):
+    """A read-only function that raises a ValkeyctlError to refuse the change.
+
+    Attributes:
+        needs_servers: Whether a standalone set of Sentinels skips it.
+    """
+
+    run: Callable[[Change], None]
+    phases: Phase
+    needs_servers: bool = False
+
+
+PARTIAL_CHECK, CHECK, CREATE, UPDATE = Phase
+
+#: The checks that the instance exists where the inputs say, and belongs to this stack.
+IDENTITY_CHECKS = (
+    Check(immutable.refuse_move, PARTIAL_CHECK | CHECK),
+    Check(immutable.refuse_replaced_provider, PARTIAL_CHECK | CHECK),
+    Check(immutable.refuse_workload_kind_change, PARTIAL_CHECK | CHECK),
+    Check(immutable.refuse_access_change, PARTIAL_CHECK | CHECK),
+    Check(lost.refuse_lost_instance, UPDATE),
+    # `create` and `update` repeat the checks of what another writer may have changed since `check`.
+    Check(checks.check_platform, CHECK | CREATE | UPDATE),
+    Check(prefetch.prefetch_for_checks, CHECK, needs_servers=True),
+    Check(checks.refuse_foreign_objects, CHECK | CREATE | UPDATE),
+    Check(immutable.refuse_kubernetes_cluster_change, CHECK),
+    Check(neighbors.check_selectors, CHECK),
+    Check(tls.refuse_issuer_change, CHECK),
+)
+#: The checks that the change is safe. They depend on whether it has a downtime.
+SAFETY_CHECKS = (
+    Check(immutable.refuse_topology_change, CHECK, needs_servers=True),  # Before the volumes, whose fix would not help.
+    Check(checks.refuse_orphan_removal, CHECK),  # Before the checks that treat orphaned Pods as missing.
+    Check(storage.refuse_mismatch_with_existing, CHECK),
+    Check(checks.warn_of_adoption, CHECK),
+    Check(deleted_claims.refuse_unless_movable, CHECK | CREATE | UPDATE, needs_servers=True),
+    Check(deleted_claims.warn_of_deleted_claims, CHECK),
+    Check(volumes.refuse_stale_claims, CHECK),
+    Check(volumes.refuse_unsafe_plans, CHECK),
+    Check(surge.check_required_surge, CHECK),
+    Check(checks.check_source, CHECK, needs_servers=True),
+    Check(checks.refuse_unsafe_changes, CHECK, needs_servers=True),
+    Check(checks.refuse_downgrade, CHECK, needs_servers=True),
+    Check(memory.check_lower_memory, CHECK, needs_servers=True),
+    Check(tls.check_own_certificate, CHECK | CREATE | UPDATE),
+    Check(checks.check_user_secrets, CHECK | CREATE | UPDATE),
+    Check(checks.warn_of_newlines, CHECK, needs_servers=True),
+    Check(secret_distribution.check, CHECK | CREATE | UPDATE),
+    Check(storage.warn_of_missing_classes, CHECK),
+    Check(pod_templates.check_pod_templates, CHECK),
+    Check(quota.refuse_growth_beyond_quota, CHECK, needs_servers=True),
+)
+
+
+class Findings(NamedTuple):
+    """What the checks have observed: further inputs of `Preflight`, and the PVCs that it will mark as outdated."""
+
+    inputs: Mapping[str, Any]
+    has_downtime: bool
+    outdated_claims: Sequence[Claim]
+
+
+def run(phase: Phase, change: Change, rows: Sequence[Check] = (*IDENTITY_CHECKS, *SAFETY_CHECKS)) -> None:
+    """Run the checks of one phase, in order. Read-only. Raises the error of the first that fails."""
+    for row in rows:
+        if phase in row.phases and (change.new.has_servers or not row.needs_servers):
+            row.run(change)
+
+
+@reading_once()
+def check(change: Change) -> Findings | None:
+    """Run the checks, and return what they observe, or None after a partial check. Read-only."""
+    change = replace(change, is_planning=True)
+    if change.new.unknown - {"provider_id", "job_templates"}:
+        run(PARTIAL_CHECK, change)
+        return None
+    run(CHECK, change, IDENTITY_CHECKS)
+    change = conflicts.with_downtime(change)
+    run(CHECK, change, SAFETY_CHECKS)
+    observed = {
+        "credentials_until_downtime": change.new.credentials_until_downtime,
+        "has_extra_copy": change.new.has_servers and has_extra_copy(change.new.api, change.new),
+        "larger_claims": storage.larger_claims(change),
+        "mutations": pod_templates.find_mutations(change),
+        "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),
+    }
+    return Findings(
+        inputs={key: value for key, value in observed.items() if value},
+        has_downtime=change.new.credentials_until_downtime is not None,
+        outdated_claims=volumes.replaced_claims(change),
+    )

@@ -1,0 +1,193 @@
+"""The preflight check of a lower memory limit or `maxmemory` against the data that the servers hold."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from valkeyctl.dataplane.cluster.slots.capacity import (
+    DEFAULT_POLICY,
+    MAXMEMORY_POLICY,
+    OverfullShard,
+    capacity_warning,
+    describe_overfull,
+)
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
+from valkeyctl.dataplane.info import Memory
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.records.compatibility import is_newer
+from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.observe.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
+from valkeyctl.operations.observe.live_instance import find_instance
+from valkeyctl.operations.observe.release import read_release
+from valkeyctl.operations.observe.servers import read_servers
+
+_NOT_CHECKED = "lower the memory without checking that the data fits: "
+_LOWER_DEFAULT_SINCE = "0.5"
+_UPGRADE_SHARE = 0.9
+"""The share of the lower default that a server may use. The rest is for client buffers, and writes in the upgrade."""
+
+
+@dataclass(frozen=True)
+class MemorySpec:
+    """The desired memory of each server. Sizes are in bytes, and None for no limit.
+
+    Attributes:
+        eviction_blocker: Why no key can be evicted in this update whatever the policy, or "".
+    """
+
+    limit: int | None
+    maxmemory: int | None
+    policy: str = DEFAULT_POLICY
+    eviction_blocker: str = ""
+
+
+@dataclass(frozen=True)
+class Measurement:
+    """The memory of a running instance.
+
+    Attributes:
+        servers: One member of each shard that responds.
+        problem: Why some shard was not measured, or "".
+    """
+
+    shards: int = 0
+    servers: Mapping[Member, Memory] = field(default_factory=dict[Member, Memory])
+    limits: Mapping[Member, PodLimits] = field(default_factory=dict[Member, PodLimits])
+    problem: str = ""
+
+
+def check_lower_memory(change: Change) -> None:
+    """Check the data against a lower limit or `maxmemory`. Read-only.
+
+    Warns if keys will be evicted or the data cannot be measured. Raises ChangeRefusedError if the data does not fit.
+    Where only the upgrade lowers `maxmemory`, both warnings are refusals, because the user has not asked for that.
+    """
+    if change.is_new and not change.running:
+        return
+    old = _memory_spec(change.old)
+    new = _memory_spec(change.as_pause)
+    if not is_lower(new.limit, old.limit) and not is_lower(new.maxmemory, old.maxmemory):
+        return
+    measured = _measure(change)
+    if _upgrade_lowers_default(change, old, new):
+        refuse_lower_default(old, new, measured)
+    adds_shards = (change.new.shards or 1) > measured.shards
+    if line := evaluate(new, measured.servers, measured.limits, adds_shards=adds_shards):
+        change.engine.log_planned(line, warn=True)
+    elif measured.problem and not change.is_new:
+        change.engine.log_planned(_NOT_CHECKED + measured.problem, warn=True)
+
+
+def _measure(change: Change) -> Measurement:
+    if change.old.paused:
+        return Measurement(problem="the instance is paused. A server cannot start with more data than its limit")
+    try:
+        live = find_instance(change.as_pause)
+        if live is None:
+            return Measurement()
+        limits = read_limits(live.discovery)
+        with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
+            servers = read_servers(pool, live.discovery())
+    except ValkeyctlError as error:
+        return Measurement(problem=error.problem)
+    # A replica stands in for a primary that does not respond.
+    by_role = sorted(servers.items(), key=lambda item: item[1].is_primary)
+    measured = {member.shard: (member, server.memory) for member, server in by_role}
+    silent = [f"s{shard}" for shard in range(live.spec.shards) if shard not in measured]
+    problem = f"no server of {', '.join(silent)} responds" if silent else ""
+    return Measurement(live.spec.shards, dict(measured.values()), limits, problem)
+
+
+def _upgrade_lowers_default(change: Change, old: MemorySpec, new: MemorySpec) -> bool:
+    has_default = new.limit is not None and new.maxmemory == MemoryBudget(new.limit).maxmemory
+    lowers_limit = not change.is_new and is_lower(new.limit, old.limit)
+    if not has_default or lowers_limit:
+        return False
+    release = read_release(change.new.api, change.new)
+    return bool(release) and is_newer(_LOWER_DEFAULT_SINCE, release)
+
+
+def refuse_lower_default(old: MemorySpec, new: MemorySpec, measured: Measurement) -> None:
+    """Raise ChangeRefusedError, with the line that keeps `maxmemory`, unless all data is known to fit. Pure."""
+    current = old.maxmemory or max((memory.limit for memory in measured.servers.values()), default=0)
+    if not new.maxmemory or current <= new.maxmemory:
+        return
+    used = max((memory.used for memory in measured.servers.values()), default=0)
+    if used > _UPGRADE_SHARE * new.maxmemory:
+        risk = f"a server uses {used // MIB} MiB"
+    elif measured.problem:
+        risk = f"the data cannot be measured: {measured.problem}"
+    else:
+        return
+    raise ChangeRefusedError(
+        "the upgrade could evict keys or reject writes; nothing was changed",
+        cause=f"the default `maxmemory` falls from {current // MIB} MiB to {new.maxmemory // MIB} MiB, and {risk}",
+        remedy=f"To keep the current value, add `maxmemory: {current}` to the instance's `config`. With many writes, "
+        f"set `resources.limits.memory` to {format_limit(limit_for(current))} instead, which leaves room for forks.",
+    )
+
+
+def _memory_spec(inputs: PreflightInputs) -> MemorySpec:
+    blocker = "an instance that replicates a source evicts no keys" if inputs.source else ""
+    return MemorySpec(
+        limits_of(dict(inputs.pod_templates[0].template)).actual if inputs.pod_templates else None,
+        maxmemory_of(inputs.settings),
+        inputs.settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY,
+        "an update that pauses the instance evicts no keys" if inputs.paused else blocker,
+    )
+
+
+def evaluate(
+    spec: MemorySpec,
+    servers: Mapping[Member, Memory],
+    limits: Mapping[Member, PodLimits],
+    *,
+    adds_shards: bool = False,
+) -> str:
+    """Return the preview line about evictions, or "". Raises ChangeRefusedError if the data does not fit. Pure.
+
+    `servers` has one member of each shard. Only a bound below the server's current one counts, so that a full instance
+    can be changed in other ways, and an unfinished increase can be reverted.
+    """
+    policy = DEFAULT_POLICY if spec.eviction_blocker else spec.policy
+    hint = " Or add the shards first, and lower the memory in a later update." if adds_shards else ""
+    overfull = [
+        OverfullShard.of(member.shard, memory.used, memory.expiring_data, spec.maxmemory, policy)
+        for member, memory in sorted(servers.items())
+        if spec.maxmemory and is_lower(spec.maxmemory, memory.limit) and memory.used > spec.maxmemory
+    ]
+    if stuck := [shard for shard in overfull if shard.unevictable > shard.limit]:
+        reason = "too few keys have a TTL for `{}`" if policy.startswith("volatile-") else "`{}` would reject writes"
+        raise ChangeRefusedError(
+            "the data does not fit into the lower `maxmemory`; nothing was changed",
+            cause=f"{describe_overfull(stuck)}, and {spec.eviction_blocker or reason.format(policy)}",
+            remedy=_remedy(spec, max(shard.needed for shard in stuck)) + hint,
+        )
+    for member, memory in sorted(servers.items()):
+        # This matters only if `config.maxmemory` is 0 or close to the limit.
+        remaining = min(memory.used, spec.maxmemory or memory.used)
+        shrinks = is_lower(spec.limit, limits.get(member, PodLimits()).actual)
+        if spec.limit and shrinks and remaining > MemoryBudget(spec.limit).throttle_at:
+            raise ChangeRefusedError(
+                f"the data does not fit into a memory limit of {format_limit(spec.limit)}; nothing was changed",
+                cause=f"shard {member.shard} would need {format_bytes(remaining)}, which leaves no "
+                "room for buffers and forks",
+                remedy=f"Set `resources.limits.memory` to at least {format_limit(limit_for(remaining))}, or lower "
+                f"`config.maxmemory`.{hint}",
+            )
+    return f"lower `maxmemory`: {capacity_warning(overfull)}" if overfull else ""
+
+
+def _remedy(spec: MemorySpec, needed: float) -> str:
+    limit = limit_for(math.ceil(needed))
+    changes: list[str] = []
+    if is_lower(spec.limit, limit):
+        changes.append(f"`resources.limits.memory` to at least {format_limit(limit)}")
+    if spec.limit is None or spec.maxmemory != MemoryBudget(spec.limit).maxmemory:
+        changes.append(f"`config.maxmemory` to at least {math.ceil(needed / MIB)}mb")
+    return f"Set {' and '.join(changes)}, or delete keys first."

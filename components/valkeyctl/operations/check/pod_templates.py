@@ -1,0 +1,283 @@
+"""Validation of an instance's Pod templates by the API server, in a dry run of one Pod from each template.
+
+A StatefulSet is accepted even if its Pods will be rejected: Pod Security, quotas, LimitRanges and most admission
+policies apply only to Pods. Pulumi's own dry run of the StatefulSet therefore does not find these problems.
+
+The module also finds what a platform's admission control changes in the workloads, and what it requires for
+EndpointSlices. See docs/platforms.md and ADR 0006.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any, cast
+
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
+from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.quantity import quantity
+from valkeyctl.kube.labels import WorkloadKind, primary_service_name, replicas_service_name
+from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
+from valkeyctl.kube.pods.mutations import mutable_fields, with_mutations
+from valkeyctl.operations.inputs.change import Change, PodTemplate, PreflightInputs
+from valkeyctl.operations.inputs.engine import Engine
+
+OPENSHIFT_API = "/apis/security.openshift.io"
+_CRON_JOB = "CronJob"
+_DRY_RUN = "?dryRun=All&fieldValidation=Strict"
+#: Path in a Pod → the spec key that is passed through to it.
+_SPEC_KEYS = {
+    "metadata.labels": "podLabels",
+    "metadata.annotations": "podAnnotations",
+    "spec.securityContext": "podSecurityContext",
+    **{f"spec.{key}": key for key in ("containers", "initContainers", "volumes", "imagePullSecrets")},
+    **{
+        f"spec.{key}": f"scheduling.{key}"
+        for key in ("nodeSelector", "tolerations", "affinity", "topologySpreadConstraints", "priorityClassName")
+    },
+}
+_PATH = re.compile(rf"(?<![\w.])(?:template\.)?({'|'.join(map(re.escape, _SPEC_KEYS))})\b((?:\[\d+\]|\.\w+)*)")
+#: The start of a validation or decoding error, which names the dry-run object instead of anything the user wrote.
+_PREAMBLE = re.compile(
+    r'^\w+ (".*?" is invalid|in version "v1" cannot be handled as a \w+): (strict decoding error: |json: )?'
+    r'|^pods ".*?" is forbidden: '
+)
+_DENIAL = re.compile("denied (the )?request")
+
+
+class PodRejectedError(ValkeyctlError):
+    """The API server would reject the instance's Pods. Nothing was written."""
+
+
+def check_pod_templates(change: Change) -> None:
+    """Dry-run a Pod from each template in the `pod_templates` input, if the update will create Pods. Read-only.
+
+    An unchanged instance is not checked, so that a new admission policy does not block a switchover or a repair.
+    Raises PodRejectedError, or ApiUnreachableError.
+    """
+    old = change.old
+    new = change.new
+    engine = change.engine
+    before, after = ((one.pod_templates, one.replicas, one.shards, one.paused) for one in (old, new))
+    if before == after:
+        return
+    rejected: list[tuple[PodTemplate, ApiError]] = []
+    for pod in new.pod_templates:
+        error = _dry_run(new.api, new.namespace, pod, engine)
+        if error is None:
+            continue
+        if rejection_of(error.cause) is not Rejection.QUOTA_FULL:
+            rejected.append((pod, error))
+        elif change.is_new:
+            # The same update may raise the quota. An existing instance gets no warning, because its Pods are counted.
+            engine.warn(
+                f"no Pod of {pod.workload} can be created until the quota is raised or `{pod.spec_key('resources')}` "
+                f"is lowered: {_with_spec_keys(error.cause, pod)}"
+            )
+    if rejected:
+        raise PodRejectedError(
+            f"Kubernetes would reject the Pods of {' and '.join(pod.workload for pod, _ in rejected)}",
+            where=new.instance,
+            cause="; ".join(dict.fromkeys(_with_spec_keys(error.cause, pod) for pod, error in rejected)),
+            remedy=" ".join(_remedies([error for _, error in rejected])),
+        )
+
+
+def _dry_run(api: Api, namespace: str, pod: PodTemplate, engine: Engine) -> ApiError | None:
+    """Return the API server's rejection of the Pod, or None if the Pod is valid or the result is inconclusive."""
+    manifest = _pod_manifest(pod)
+    if not _service_account_exists(api, namespace, manifest):
+        # The update creates it. Until then, the namespace's default ServiceAccount takes its place.
+        manifest["spec"].pop("serviceAccountName", None)
+    error = _create(api, path_of("v1", "pods", namespace), manifest)
+    if error is not None and rejection_of(error.cause) is Rejection.NO_PRIORITY_CLASS:
+        # Only a warning, because the same update may create the class.
+        missing = manifest["spec"].pop("priorityClassName", "")
+        engine.warn(
+            f"{pod.spec_key('scheduling.priorityClassName')}: PriorityClass {missing!r} does not exist, and no Pod can "
+            "be created until it does"
+        )
+        error = _create(api, path_of("v1", "pods", namespace), manifest)
+    if error is None or isinstance(error, ApiInvalidError):
+        return error
+    if isinstance(error, ApiNotFoundError):
+        return _validate_without_namespace(api, manifest)
+    if not isinstance(error, ApiForbiddenError) or not _may_create(api, namespace=namespace, resource="pods"):
+        engine.info(f"skipped the dry run of the Pods of {pod.workload}: {error.cause}")
+        return None
+    # A new namespace gets its ServiceAccount in a moment.
+    return None if rejection_of(error.cause) is Rejection.NO_SERVICE_ACCOUNT else error
+
+
+def _create(api: Api, collection: str, manifest: Object) -> ApiError | None:
+    try:
+        api.create(f"{collection}{_DRY_RUN}", manifest)
+    except ApiError as error:
+        return error
+    return None
+
+
+def _pod_manifest(pod: PodTemplate) -> Object:
+    """Return a Pod as the StatefulSet controller would create it, except for its name."""
+    spec = dict(pod.template["spec"])
+    metadata = {**pod.template["metadata"], "generateName": f"{pod.workload}-"}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+
+
+def _service_account_exists(api: Api, namespace: str, manifest: Object) -> bool:
+    name = manifest["spec"].get("serviceAccountName")
+    return bool(name) and api.find(path_of("v1", "serviceaccounts", namespace, name)) is not None
+
+
+def _may_create(api: Api, **attributes: str) -> bool:
+    """Return whether RBAC allows `create` on the resource with these `ResourceAttributes`, or False if that is unknown.
+
+    Admission and RBAC both refuse a request with the status 403. Raises ApiUnreachableError.
+    """
+    with suppress(ApiError):
+        return api.is_allowed(verb="create", **attributes)
+    return False
+
+
+def _validate_without_namespace(api: Api, pod: Object) -> ApiError | None:
+    """Validate only the fields, as a PodTemplate in the namespace `default`, whose policies for Pods do not apply.
+
+    `pulumi up` repeats the full dry run after it has created the instance's namespace.
+    """
+    manifest = {
+        "apiVersion": "v1",
+        "kind": "PodTemplate",
+        "metadata": {"generateName": pod["metadata"]["generateName"]},
+        "template": {"metadata": pod["metadata"], "spec": pod["spec"]},
+    }
+    error = _create(api, path_of("v1", "podtemplates", "default"), manifest)
+    return error if isinstance(error, ApiInvalidError) else None
+
+
+def _with_spec_keys(message: str, pod: PodTemplate) -> str:
+    """Replace each path in the Pod with its spec key: `spec.containers[2].image` → `containers[backup].image`.
+
+    List items are identified by name, because the built-in items shift the indexes.
+    """
+
+    def spec_key(match: re.Match[str]) -> str:
+        section, field = match[1].split(".")
+        value: Any = pod.template[section].get(field)
+        path = pod.spec_key(_SPEC_KEYS[match[1]])
+        for index, name in re.findall(r"\[(\d+)\]|\.(\w+)", match[2]):
+            value = _child(value, name or int(index))
+            path += f".{name}" if name else f"[{_child(value, 'name') or index}]"
+        return path
+
+    # A decoding error prefixes the path with the name of a Go type, and a PodTemplate error omits `metadata`.
+    cause = re.sub(r"Go struct field \w+\.", "", _PREAMBLE.sub("", message))
+    return _PATH.sub(spec_key, re.sub(r"\btemplate\.(?=labels|annotations)", "metadata.", cause))
+
+
+def _child(value: object, key: str | int) -> Any:
+    with suppress(LookupError, TypeError):
+        return cast("Any", value)[key]
+    return None
+
+
+def _remedies(errors: Sequence[ApiError]) -> Iterator[str]:
+    if advice := quota_advice(" ".join(f"{error.cause};" for error in errors)):
+        yield f"{advice[0].upper()}{advice[1:]}."
+    # An admission policy also responds with "invalid" by default.
+    if any(isinstance(error, ApiInvalidError) and not _DENIAL.search(error.cause) for error in errors):
+        yield "Correct these keys; they have the format of a Kubernetes Pod (`kubectl explain pod.spec`)."
+    elif not advice:
+        yield (
+            "Adapt `podLabels`, `resources`, `podSecurityContext`, `containers` or `volumes` to the namespace's "
+            "policy; see docs/how-to/customize-pods.md."
+        )
+
+
+def find_mutations(change: Change) -> dict[str, Any]:
+    """Dry-run a workload with each Pod template, and return the changed values, for `with_mutations`. Read-only.
+
+    If the API server rejects a dry run, the previous result for that workload is kept. Raises ApiUnreachableError.
+    """
+    new = change.new
+    found = dict[str, Any]()
+    for kind, pod in _templates(new):
+        try:
+            found |= _mutations_of(new.api, new.namespace, kind, pod)
+        except ApiError:
+            found |= {key: value for key, value in change.old.mutations.items() if key.startswith(f"{pod.workload}/")}
+    return found
+
+
+def _templates(new: PreflightInputs) -> Iterator[tuple[str, PodTemplate]]:
+    """Yield each Pod template with the kind of its workload. Sentinels, which come last, always have a StatefulSet."""
+    for index, pod in enumerate(new.pod_templates):
+        yield WorkloadKind.STATEFULSET if index else new.workload_kind, pod
+    yield from ((_CRON_JOB, pod) for pod in new.job_templates)
+
+
+def _mutations_of(api: Api, namespace: str, kind: str, pod: PodTemplate) -> dict[str, Any]:
+    admitted = _dry_run_workload(api, namespace, kind, pod)
+    mutations = {
+        key: admitted[path]
+        for key, path, parent in mutable_fields(pod.workload, pod.template)
+        if path in admitted and not _is_same(parent[path[-1]], admitted[path])
+    }
+    if not mutations:
+        return {}
+    # A webhook that is not idempotent, such as one that always prefixes a registry, would change its own result.
+    again = _dry_run_workload(
+        api, namespace, kind, pod._replace(template=with_mutations(pod.workload, pod.template, mutations))
+    )
+    return mutations if again == admitted else {}
+
+
+def _dry_run_workload(api: Api, namespace: str, kind: str, pod: PodTemplate) -> dict[tuple[str, ...], Any]:
+    """Return the values of the `mutable_fields` that the API server would store, by path. Raises KubeError."""
+    if kind == _CRON_JOB:
+        version = "batch/v1"
+        labels = pod.template["jobTemplate"]["metadata"]["labels"]
+        spec = pod.template
+    else:
+        version = "apps/v1"
+        labels = pod.template["metadata"]["labels"]
+        spec = {"selector": {"matchLabels": labels}, "template": pod.template}
+    body = {
+        "apiVersion": version,
+        "kind": kind,
+        "metadata": {"generateName": "valkey-", "labels": labels},
+        "spec": spec,
+    }
+    stored = api.create(path_of(version, f"{kind.lower()}s", namespace) + "?dryRun=All", body)["spec"]
+    return {path: parent[path[-1]] for _, path, parent in mutable_fields(pod.workload, stored.get("template", stored))}
+
+
+def _is_same(declared: object, admitted: object) -> bool:
+    """Return whether two values differ at most in their notation, as `0.5` and `500m` do. Pulumi ignores that."""
+    with suppress(ValueError):
+        return quantity(str(declared)) == quantity(str(admitted))
+    return declared == admitted
+
+
+def check_restricted_endpoints(new: PreflightInputs) -> bool:
+    """Return whether the instance's agents need `create` on `endpointslices/restricted`. Read-only.
+
+    OpenShift's admission plugin `network.openshift.io/RestrictedEndpointsAdmission` requires that permission to create
+    or update an EndpointSlice with a Pod's address. Other clusters do not, and their deployers could not grant it.
+
+    Raises ChangeRefusedError if the deployer lacks the permission, and KubeError.
+    """
+    if not new.is_replication_group or new.api.find(OPENSHIFT_API) is None:
+        return False
+    restricted = {"group": "discovery.k8s.io", "resource": "endpointslices", "subresource": "restricted"}
+    for name in (primary_service_name(new.instance), replicas_service_name(new.instance)):
+        if not _may_create(new.api, namespace=new.namespace, name=name, **restricted):
+            raise ChangeRefusedError(
+                f"OpenShift would reject the EndpointSlice {name}",
+                where=new.instance,
+                cause=f"the deployer lacks `create` on `endpointslices/restricted` in the namespace {new.namespace}",
+                remedy="Ask a cluster administrator to grant the Role in docs/platforms.md#openshift.",
+            )
+    return True

@@ -1,0 +1,1 @@
+"""What a provider call starts from: its typed properties, the Pulumi engine, and the clients."""

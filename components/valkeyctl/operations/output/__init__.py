@@ -1,1 +1,0 @@
-"""What `pulumi preview` and `pulumi up` print."""

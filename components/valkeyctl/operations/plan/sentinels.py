@@ -1,0 +1,142 @@
+"""The Sentinel rollout planner.
+
+It replaces one Sentinel at a time, and only while all others are reachable, see every monitored primary as up, and
+could fail it over without that Sentinel. The next replacement therefore waits until a restarted Sentinel is back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.connection.client import Client, raise_errors
+from valkeyctl.dataplane.connection.pool import parsing_replies
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.sentinel import observe
+from valkeyctl.dataplane.sentinel.model import Sentinel, majority
+from valkeyctl.operations.plan.rollout import outdated_and_stopped
+from valkeyctl.operations.plan.rollout_model import Await, Finished, Pods, Replace, awaits_lower_pod, is_replaceable
+
+
+@dataclass(frozen=True)
+class PrimaryStatus:
+    """One Sentinel's report on one monitored primary.
+
+    Attributes:
+        voters: The number of voting Sentinels that this Sentinel knows.
+        down: The Sentinel considers the primary down.
+        quorum_error: The error of `SENTINEL CKQUORUM`, or "" if the quorum can be reached.
+    """
+
+    voters: int
+    down: bool = False
+    quorum_error: str = ""
+
+    @property
+    def problem(self) -> str:
+        """Return the problem for display, or "" if the primary is up and a failover would be possible."""
+        return _PRIMARY_DOWN if self.down else self.quorum_error
+
+
+_PRIMARY_DOWN = "the primary is down"
+Monitored = Mapping[str, PrimaryStatus]
+"""The primaries that one Sentinel monitors, by name."""
+
+
+def query_monitored(session: Client) -> Monitored:
+    """Run `SENTINEL MASTERS`, and `SENTINEL CKQUORUM` for each name."""
+    (names_reply,) = raise_errors(session.execute([observe.INFO_SENTINEL]))
+    with parsing_replies(session, "the server is not a Sentinel"):
+        monitored = observe.parse_monitored_names(names_reply)
+    replies = session.execute([observe.ckquorum_command(name) for name in monitored]) if monitored else []
+    return {
+        name: PrimaryStatus(voters, not is_up, reply.problem if isinstance(reply, errors.ReplyError) else "")
+        for (name, (is_up, voters)), reply in zip(monitored.items(), replies, strict=True)
+    }
+
+
+SentinelStep = Finished | Replace | Await
+
+
+def plan_sentinel_rollout(
+    desired: tuple[Sentinel, ...],
+    pods: Pods,
+    reports: Mapping[Member, Monitored],
+    stale_password: Collection[Member] = (),
+    ignored_names: Collection[str] = (),
+) -> SentinelStep:
+    """Return the next rollout step, or Finished if all Sentinels are reachable and up to date. Pure.
+
+    Args:
+        desired: The desired Sentinels.
+        pods: The Pods of the desired Sentinels.
+        reports: The primaries that each reachable Sentinel monitors.
+        stale_password: The Sentinels that reject the Secret's current password, and need a restart to read it.
+        ignored_names: The names whose problems no longer delay the rollout.
+    """
+    if stopped := outdated_and_stopped(pods):
+        return Replace(stopped, not_running=True)
+    if stale := [m for m, pod in pods.items() if m in stale_password and pod.exists and not pod.terminating]:
+        # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
+        return Replace((max(stale),))
+    unreachable = [member for member in desired if member not in reports]
+    due = (member for member, pod in pods.items() if is_replaceable(pod, pods) and not awaits_lower_pod(pod, pods))
+    outdated = sorted(due, reverse=True)
+    if not outdated:
+        if unreachable:
+            return _await_response(unreachable)
+        # The others can get their volumes only after the Pod that is stopping.
+        return Await("waiting for a Pod to stop") if any(pod.volume_change for pod in pods.values()) else Finished()
+    # Replace an unreachable Sentinel first: only a new Pod fixes it.
+    candidate = next((member for member in outdated if member in unreachable), outdated[0])
+    return _await_quorum_without(candidate, desired, reports, ignored_names) or Replace((candidate,))
+
+
+def unhealthy_names(reports: Mapping[Member, Monitored]) -> Mapping[str, str]:
+    """Return the problem of each name that the rollout cannot fix and can only wait for.
+
+    Either a majority of the Sentinels that monitor the name see its primary as down, or some of its voters no longer
+    monitor it. A majority is enough because a Sentinel that has just started considers the primary up.
+    """
+    problems: dict[str, str] = {}
+    for name in {name for monitored in reports.values() for name in monitored}:
+        statuses = [monitored[name] for monitored in reports.values() if name in monitored]
+        if sum(status.down for status in statuses) * 2 > len(statuses):
+            problems[name] = _PRIMARY_DOWN
+        elif len(statuses) < min(len(reports), _voters(reports, name)):
+            problems[name] = "not all Sentinels monitor it"
+    return problems
+
+
+def _voters(reports: Mapping[Member, Monitored], name: str) -> int:
+    """Return the number of voters for a name. Removed or reset Sentinels count until the others forget them."""
+    return max((monitored[name].voters for monitored in reports.values() if name in monitored), default=0)
+
+
+def _await_response(unreachable: Iterable[Member]) -> Await:
+    return Await(f"waiting for {', '.join(map(str, unreachable))} to respond")
+
+
+def _await_quorum_without(
+    candidate: Member,
+    desired: tuple[Sentinel, ...],
+    reports: Mapping[Member, Monitored],
+    ignored_names: Collection[str],
+) -> Await | None:
+    """Return what to wait for before the Sentinel `candidate` may stop, or None if it may stop now."""
+    others = [member for member in desired if member != candidate]
+    if unreachable := [member for member in others if member not in reports]:
+        return _await_response(unreachable)
+    if len(others) < majority(len(desired)):
+        return None  # With one or two Sentinels, no failover is possible during a replacement, so waiting is pointless.
+    for name in sorted({name for member in others for name in reports[member]} - set(ignored_names)):
+        monitoring = {member: reports[member][name] for member in others if name in reports[member]}
+        for member, status in monitoring.items():
+            if status.problem:
+                return Await(f"waiting for {member} to report {name} as healthy: {status.problem}")
+        missing = [member for member in others if member not in monitoring]
+        # New Sentinels get the name from its `PrimaryAssignment`, which runs later. A majority without them suffices.
+        if missing and len(monitoring) < majority(_voters(reports, name)):
+            return Await(f"waiting for {missing[0]} to monitor {name} again")
+    return None

@@ -1,0 +1,156 @@
+"""Read-only comparison of an instance with its desired state, for `diff` and refresh.
+
+An unreachable instance is a result, not an exception.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, fan_out
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.reconcile.plan import PlanLine
+from valkeyctl.dataplane.view import Condition, Phase, Status
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import DesiredStateError
+from valkeyctl.kube.api.snapshot import prefetching
+from valkeyctl.kube.pods.diagnosis import paused_condition
+from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
+from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
+from valkeyctl.kube.records.lockout import parse_lockout
+from valkeyctl.kube.records.status import InstanceStatus, read_status
+from valkeyctl.operations.inputs.props import AssignmentInputs, endpoint_outputs
+from valkeyctl.operations.inputs.session import dialer_of, kube_client, read_published_state, reading_once
+from valkeyctl.operations.observe.instance import observe_pods
+from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT
+from valkeyctl.operations.observe.release import release_after_update
+from valkeyctl.operations.observe.surge import read_surge
+from valkeyctl.operations.steps.auth.secret_distribution import describe_drift
+from valkeyctl.operations.steps.bootstrap.plan import describe_withdrawal
+from valkeyctl.operations.steps.pods.prefetch import observation_reads
+from valkeyctl.operations.steps.scale_in.replicas import departing_members
+from valkeyctl.operations.steps.updater import DriftQuery, Observation, Topology, health_outputs
+from valkeyctl.operations.topology.external import with_external_addresses
+
+#: Seconds before the retry in `read_drift`.
+RETRY_DELAY_S = 1.0
+#: Total seconds that `read_drift_with_timeout` may take.
+BRIEF_TIMEOUT_S = 15.0
+
+
+def read_drift(topology: Topology, query: DriftQuery, *, was_ready: bool = False) -> Observation:
+    """Compare the instance with its desired state. A failed request yields an Unreachable observation.
+
+    `was_ready` is whether the instance was Ready with this desired state when it was last observed. Drift is then
+    confirmed by one retry with a longer timeout, so that a briefly overloaded machine does not fail a drift check.
+    """
+    observation = _compare(topology, query)
+    if observation.up_to_date or not was_ready or topology.desired.paused:
+        return observation
+    time.sleep(RETRY_DELAY_S)
+    return _compare(topology, replace(query, timeout_s=STATUS_TIMEOUT_S))
+
+
+def read_drift_with_timeout(topology: Topology, query: DriftQuery) -> Observation:
+    """Like `read_drift`, but give up after `BRIEF_TIMEOUT_S` seconds. For an update that runs anyway."""
+
+    def timed_out(_: None) -> Observation:
+        problem = f"not all members responded within {BRIEF_TIMEOUT_S:g} s"
+        return Observation(up_to_date=False, problem=problem, promotion=f"a repair may promote a replica: {problem}")
+
+    results = fan_out(
+        (None,), lambda _: _compare(topology, query), max_parallel=1, timeout_s=BRIEF_TIMEOUT_S, on_timeout=timed_out
+    )
+    return results[None]
+
+
+@reading_once()
+def may_be_transformed(desired: AssignmentInputs, query: DriftQuery) -> bool:
+    """Return whether a Pod template may change although its revision does not. Queries no server."""
+    with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+        discovery = MemberDiscovery(kube_client(desired.ref), desired.namespace, desired.instance)
+        return bool(query.pending.transformed(discovery)) or query.pending.has_unknown_template(discovery)
+    return False
+
+
+@reading_once()
+def _compare(topology: Topology, query: DriftQuery) -> Observation:
+    ref = topology.desired.ref
+    try:
+        api = kube_client(ref)
+        topology = with_external_addresses(topology, api)
+        api.load_credentials()
+        with prefetching(*_reads(topology.desired, query, api)):
+            status = read_status(api, ref.namespace, ref.instance)
+            formed = query.formed and not (status and status.original)
+            query = replace(query, formed=formed or bool(status and status.formed))
+            published = _is_published(topology.desired, api, formed=query.formed)
+            is_paused = topology.desired.paused
+            observation = _compare_paused(topology, api) if is_paused else _compare_running(topology, status, query)
+    except ValkeyctlError as error:
+        # All other outputs keep their last known values.
+        outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])
+        return Observation(up_to_date=False, problem=str(error), outputs=outputs)
+    if status is not None and status.incomplete_bootstrap and observation.outputs.get("phase") == Phase.READY:
+        outputs = {**observation.outputs, "phase": str(Phase.INITIALIZING)}
+        observation = replace(observation, up_to_date=False, outputs=outputs)
+    withdraws_bootstrap = not topology.desired.bootstrap and not topology.desired.paused
+    if status and status.incomplete_bootstrap and withdraws_bootstrap:
+        # Unlike the steps, these lines are also shown with a changed spec, which `allowDataLoss` is.
+        lines = (*observation.promotion.splitlines(), describe_withdrawal(status.incomplete_bootstrap))
+        observation = replace(observation, promotion="\n".join(lines))
+    if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
+        observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
+    return replace(observation, published=published)
+
+
+def _reads(desired: AssignmentInputs, query: DriftQuery, api: Api) -> list[Callable[[], object]]:
+    """Return the reads of a comparison that do not depend on the status."""
+    ref = desired.ref
+    reads = observation_reads(MemberDiscovery(api, ref.namespace, ref.instance), desired)
+    reads.append(partial(read_published_state, api, ref))
+    if not desired.paused:
+        reads.append(partial(dialer_of, ref, api))
+    if not query.spec_changed:
+        reads.append(partial(describe_drift, desired, api))
+    return reads
+
+
+def _is_published(desired: AssignmentInputs, api: Api, *, formed: bool) -> bool:
+    """Return whether the agents have the desired state that an update would leave. Raises KubeError."""
+    config_map = api.find(desired_state_path(desired.namespace, desired.instance))
+    # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
+    if not desired.paused and parse_lockout(config_map):
+        return False
+    with suppress(DesiredStateError):
+        current = None if config_map is None else parse_desired_state(config_map, desired.instance)
+        release = release_after_update(current.release if current else "", paused=desired.paused)
+        return current == replace(desired.published(formed=formed), release=release)
+    return False
+
+
+def _compare_running(topology: Topology, status: InstanceStatus | None, query: DriftQuery) -> Observation:
+    """Compare an instance that is not paused. Pulumi does not notice temporary Pods (ADR 32)."""
+    desired = topology.desired
+    api = kube_client(desired.ref)
+    discovery = MemberDiscovery(api, desired.namespace, desired.instance, desired.port)
+    surge = read_surge(api, desired.ref, desired.replicas, status)
+    pods = observe_pods(desired, discovery, query.pending, surge=surge, formed=query.formed)
+    observation = topology.compare(status, query, pods)
+    if not observation.plan.replaced and query.pending.has_unknown_template(discovery):
+        observation = replace(observation, up_to_date=False, rollout=(*observation.rollout, UNKNOWN_ROLLOUT))
+    has_surplus = departing_members(desired.ref, desired.replicas)
+    return replace(observation, up_to_date=False) if has_surplus else observation
+
+
+def _compare_paused(topology: Topology, api: Api) -> Observation:
+    """Observe a paused instance without connecting to any server. A running Pod counts as drift."""
+    ref = topology.desired.ref
+    running = running_pods(MemberDiscovery(api, ref.namespace, ref.instance, topology.desired.port))
+    health = health_outputs(Phase.DEGRADED if running else Phase.PAUSED, [paused_condition(running)])
+    # There is no step to list: the Kubernetes provider scales the StatefulSet to zero, and `Preflight` previews that.
+    return Observation(up_to_date=not running, outputs={**health, **endpoint_outputs(topology.desired)})

@@ -1,0 +1,88 @@
+"""The operations on an instance's backups. Each runs a Job made from a CronJob's template."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import backup_name, verify_name
+from valkeyctl.operations.steps.backup.runner import run_job
+from valkeyctl.operations.steps.pods.jobs import job_from, main_container, read_template
+
+
+class BackupNotConfiguredError(ValkeyctlError):
+    """The instance has no CronJob for backups."""
+
+
+@dataclass(frozen=True)
+class Backups:
+    """The backups of one instance. `operation` receives the messages of the Jobs.
+
+    The methods that run a Job raise BackupNotConfiguredError, JobError or KubeError.
+    """
+
+    api: Api
+    namespace: str
+    instance: str
+    operation: Operation
+
+    def create(self, adopt: str | None = None) -> Mapping[str, Any]:
+        """Take a backup and apply the retention, as a scheduled run does. Returns its `Manifest.summary`.
+
+        The series `adopt` becomes a part of the instance's own, so the retention applies to it too.
+        """
+        cron_job = backup_name(self.instance)
+        args = None
+        if adopt:
+            template = require_template(self.api, self.namespace, self.instance, cron_job)
+            args = [*main_container(template["spec"]["jobTemplate"])["args"], f"--adopt={adopt}"]
+        return self._run(cron_job, "backup", "the backup", args)
+
+    def list(self) -> Mapping[str, Any]:
+        """Return the `Listing.summary` of the destination."""
+        return self._run(backup_name(self.instance), "list", "listing the backups", ["list"])
+
+    def verify(self, name: str) -> Mapping[str, Any]:
+        """Check a backup's checksums, load its files into a scratch server, and return the key counts."""
+        return self._run(verify_name(self.instance), "verify", "the verification", ["verify", name])
+
+    def release(self, name: str) -> Mapping[str, Any]:
+        """Return a held backup to retention, which also clears the flag of the smaller backups after it."""
+        return self._run(backup_name(self.instance), "release", "releasing the backup", ["release", name])
+
+    def check_destination(self) -> Mapping[str, Any]:
+        """Write, list, read and delete a small file, and return the destination's `location`."""
+        return self._run(backup_name(self.instance), "check", "the test of `backup.destination`", ["check"])
+
+    def _run(self, cron_job: str, kind: str, action: str, args: Sequence[str] | None) -> Mapping[str, Any]:
+        template = require_template(self.api, self.namespace, self.instance, cron_job)
+        # A unique name, so that the result never comes from a Job that an interrupted command left behind.
+        job = job_from(template, f"{self.instance}-{kind}-{secrets.token_hex(3)}", args)
+        job["spec"]["backoffLimit"] = 0  # A person is waiting for the cause, and can repeat the command.
+        return run_job(self.api, job, self.operation, action=action)
+
+
+def require_template(api: Api, namespace: str, instance: str, cron_job: str) -> Object:
+    """Read one of an instance's CronJobs. Raises BackupNotConfiguredError if it does not exist, or KubeError."""
+    template = read_template(api, namespace, cron_job)
+    if template is None:
+        raise BackupNotConfiguredError(
+            "backups are not configured",
+            where=instance,
+            cause=f"CronJob {cron_job} does not exist in namespace {namespace}",
+            remedy="Set `backup.destination`, and run `pulumi up --refresh`. See docs/how-to/back-up.md.",
+        )
+    return template
+
+
+def describe_contents(keys: int, size_bytes: int) -> str:
+    """Format the contents of a backup: `203,114 keys, about 240 MB`."""
+    return f"{pluralize(keys, 'key')}, {format_bytes(size_bytes)}"

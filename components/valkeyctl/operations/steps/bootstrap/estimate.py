@@ -1,0 +1,152 @@
+"""The size of a bootstrap's origin, read from the deployer's machine. Read-only, and without a Pod.
+
+Only metadata is read: a backup's manifest, the header of an RDB file, or `INFO` of a running source. The deployer may
+lack the network path or the identity that the Job has, so a failure here does not mean that the Job will fail.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Mapping
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from valkeyctl.agent.server.datadir import RDB_HEADER_BYTES, parse_rdb_header
+from valkeyctl.agent.source.connection import read_password, tls_context
+from valkeyctl.backup.dataset import Dataset
+from valkeyctl.backup.manifest import Creator, find_backup
+from valkeyctl.backup.restore.source import Source
+from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
+from valkeyctl.dataplane.connection.pool import fan_out
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.kube.secrets import read_keys
+from valkeyctl.operations.inputs.props import BootstrapSpec, BucketAccess, SecretKeyRef
+from valkeyctl.operations.steps.bootstrap.forward import Forwarder
+
+#: Seconds that a preview waits for the origin.
+TIMEOUT_S = 15.0
+#: Fail fast, so that the preview can report the cause within `TIMEOUT_S`.
+_RCLONE_SETTINGS = {"RCLONE_CONTIMEOUT": "5s", "RCLONE_TIMEOUT": "5s", "RCLONE_LOW_LEVEL_RETRIES": "1"}
+
+
+class NotReadableError(ValkeyctlError):
+    """The origin cannot be read from this machine, although nothing is wrong with it."""
+
+
+@dataclass(frozen=True)
+class Estimate:
+    """The contents of an origin. `dataset` is None if the memory that they need is unknown."""
+
+    summary: str
+    dataset: Dataset | None
+
+
+def estimate(api: Api, spec: BootstrapSpec, creator: Creator) -> Estimate:
+    """Read the size of the origin within `TIMEOUT_S`. Raises NotReadableError, or the ValkeyctlError of the attempt."""
+    with ExitStack() as cleanup:
+        forwarder = Forwarder(api, creator.namespace, cleanup)
+
+        def attempt(_: None) -> Estimate | ValkeyctlError:
+            try:
+                return _read(spec, forwarder, creator)
+            except ValkeyctlError as error:
+                failure = forwarder.failure
+                return NotReadableError("the port-forward failed", cause=failure) if failure else error
+
+        late = NotReadableError(f"it did not respond within {TIMEOUT_S:g} s")
+        result = fan_out((None,), attempt, max_parallel=1, timeout_s=TIMEOUT_S, on_timeout=lambda _: late)[None]
+    if isinstance(result, ValkeyctlError):
+        raise result
+    return result
+
+
+def _read(spec: BootstrapSpec, forwarder: Forwarder, creator: Creator) -> Estimate:
+    if spec.source is not None:
+        with _source(spec.source, forwarder).open() as contents:
+            return Estimate(contents.dataset.describe(), contents.dataset)
+    if spec.bucket is None:
+        raise NotReadableError("only a Pod can read a PVC")
+    storage = open_bucket(spec.bucket, forwarder, _RCLONE_SETTINGS)
+    if spec.rdb:
+        return _estimate_rdb(storage, spec.rdb)
+    manifest = find_backup(storage, spec.backup, creator=creator)
+    dataset = Dataset.from_manifest(manifest)
+    return Estimate(f"{manifest.name}, taken at {manifest.started_at}, {dataset.describe()}", dataset)
+
+
+def _source(source: SourceConfig, forwarder: Forwarder) -> Source:
+    api = forwarder.api
+    namespace = forwarder.namespace
+    return Source(
+        address=source.address,
+        user=source.username or "",
+        password=read_password(api, namespace, source).encode() or None,
+        tls=tls_context(api, namespace, source),
+        server_name=source.server_name or "",
+        route=forwarder.route,
+    )
+
+
+def open_bucket(bucket: BucketAccess, forwarder: Forwarder | None, settings: Mapping[str, str]) -> Storage:
+    """Return a bucket for use on this machine, with additional rclone `settings`. Raises NotReadableError or KubeError.
+
+    Without `forwarder`, no Secret is read and no port is forwarded.
+    """
+    if shutil.which("rclone") is None:
+        raise NotReadableError("rclone is not on PATH", remedy="Install it: https://rclone.org/install/.")
+    # Without a Secret, the deployer's cloud credentials replace the Job's workload identity.
+    ignored = ("RCLONE_", "STORAGE_", *(("AWS_",) if forwarder and bucket.secret_variables else ()))
+    variables = {
+        **{name: value for name, value in os.environ.items() if not name.startswith(ignored)},
+        **settings,
+        **bucket.variables,
+    }
+    variables[CA_FILE_VARIABLE] = variables.pop("AWS_CA_BUNDLE", "")
+    if forwarder is None:
+        return storage_from(variables)
+    variables |= {name: _secret(forwarder, reference) for name, reference in bucket.secret_variables.items()}
+    if bucket.ca_bundle is not None:
+        ca_file = Path(forwarder.cleanup.enter_context(tempfile.TemporaryDirectory()), "ca.crt")
+        ca_file.write_text(_secret(forwarder, bucket.ca_bundle))
+        variables[CA_FILE_VARIABLE] = str(ca_file)
+    for name, value in bucket.variables.items():
+        if name.endswith("_ENDPOINT"):
+            variables |= _routing_variables(forwarder, name, value)
+    return storage_from(variables)
+
+
+def _routing_variables(forwarder: Forwarder, name: str, endpoint: str) -> dict[str, str]:
+    """Return the variables that lead rclone through a port-forward if `endpoint`, in variable `name`, is a Service."""
+    url = urlsplit(endpoint)
+    is_https = url.scheme == "https"
+    default_port = 443 if is_https else 80
+    address = Address(url.hostname or "", url.port or default_port)
+    local = forwarder.route(address, as_proxy=is_https)
+    if local == address:
+        return {}
+    if is_https:
+        return {"HTTPS_PROXY": f"http://{local}", "NO_PROXY": "", "no_proxy": ""}
+    return {name: url._replace(netloc=str(local)).geturl()}
+
+
+def _secret(forwarder: Forwarder, reference: SecretKeyRef) -> str:
+    return read_keys(forwarder.api, forwarder.namespace, reference.name, (reference.key,), "bootstrap")[0]
+
+
+def _estimate_rdb(storage: Storage, path: str) -> Estimate:
+    """Return the file's size, and the memory that its server used. The header has no key count."""
+    size = format_bytes(storage.size(path))
+    with closing(storage.read(path, RDB_HEADER_BYTES)) as chunks:
+        used = parse_rdb_header(next(chunks, b"")).used_memory
+    if used is None:
+        return Estimate(f"a file of {size}", None)
+    dataset = Dataset(server="", shards=1, databases={}, memory_bytes=used)
+    return Estimate(f"a file of {size}, from a server that used {format_bytes(used)}", dataset)

@@ -1,0 +1,114 @@
+"""The decision whether the spec starts, resumes or cancels a bootstrap, for the preview and the update alike. Pure.
+
+A request runs once. Without `inPlace`, that means once per instance, and with it once per token. The status records
+the requests, and Pulumi's state and retained PVCs have copies that replace a lost record (ADR 29).
+
+Pods can write the status. Whether data may be discarded follows from the spec, Pulumi's state and the lockout.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.lockout import LockoutState
+from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.operations.inputs.props import AssignmentInputs
+
+
+def plan_bootstrap(
+    desired: AssignmentInputs, status: InstanceStatus | None, lockout: LockoutState
+) -> BootstrapRecord | None:
+    """Return the record with which an update continues. A bootstrap is due if that record is active.
+
+    Raises ChangeRefusedError if the spec would admit clients to a partial dataset without consent.
+    """
+    spec = desired.bootstrap
+    record = status and status.bootstrap
+    formed = bool(status and status.formed)
+    if record is not None and record.state is BootstrapState.STARTED and lockout is LockoutState.ENDED:
+        record = replace(record, state=BootstrapState.COMPLETE)  # Clients are admitted only after a restore has ended.
+    may_be_deleted = not (status and status.original)
+    has_run_before = desired.bootstrapped or (formed and desired.restore_tokens)
+    if record is None and may_be_deleted and has_run_before:
+        record = BootstrapRecord(BootstrapState.COMPLETE, desired.bootstrapped, used_tokens=desired.restore_tokens)
+    used = (*desired.restore_tokens, *(record.used_tokens if record else ()))
+    unfinished = record if record and (record.is_preparing or record.state is BootstrapState.STARTED) else None
+    has_new_token = spec is not None and spec.token not in ("", *used)
+    resumes = spec is not None and unfinished is not None and spec.token == unfinished.token
+    is_requested = record is None or has_new_token or resumes
+    if spec is None or not is_requested:
+        return record if unfinished is None else _withdrawn(unfinished, desired)
+    tokens = tuple(dict.fromkeys(filter(None, (*used, spec.token))))
+    request = BootstrapRecord(BootstrapState.PENDING, spec.origin, token=spec.token, used_tokens=tokens)
+    return replace(request, was_serving=formed) if unfinished is None else _continued(unfinished, request)
+
+
+def _continued(unfinished: BootstrapRecord, request: BootstrapRecord) -> BootstrapRecord:
+    if (unfinished.origin, unfinished.token) == (request.origin, request.token):
+        return unfinished
+    request = replace(request, was_serving=unfinished.was_serving)
+    if unfinished.is_preparing:
+        return request
+    return replace(request, state=unfinished.state, safety_backup=unfinished.safety_backup)
+
+
+def _withdrawn(unfinished: BootstrapRecord, desired: AssignmentInputs) -> BootstrapRecord | None:
+    # A config that was reverted to an earlier request has that request's `allowDataLoss`, which is no consent to this.
+    if not unfinished.is_preparing and (desired.bootstrap is not None or not desired.allow_data_loss):
+        raise ChangeRefusedError(
+            "the spec no longer requests the restore that is in progress",
+            where=desired.instance,
+            cause=f"the instance has a partial copy of {unfinished.origin}",
+            remedy=recovery_options(unfinished),
+        )
+    return canceled(unfinished)
+
+
+def canceled(record: BootstrapRecord) -> BootstrapRecord | None:
+    """Return the record after a request has been canceled. If it has changed no data, its token can be used again."""
+    if not record.token:
+        return None
+    used = tuple(token for token in record.used_tokens if token != record.token or not record.is_preparing)
+    return replace(record, state=BootstrapState.CANCELED, used_tokens=used)
+
+
+def discards_data(desired: AssignmentInputs, record: BootstrapRecord, lockout: LockoutState) -> bool:
+    """Return whether the planned `record` discards data that clients may have written.
+
+    Otherwise it finds the instance empty, or deletes the partial copy of an earlier attempt.
+    """
+    if record.is_preparing:
+        return record.is_in_place and record.token not in desired.restore_tokens
+    return record.state is BootstrapState.STARTED and lockout is not LockoutState.DISCARDABLE
+
+
+def require_consent(desired: AssignmentInputs, record: BootstrapRecord | None, lockout: LockoutState) -> None:
+    """Raise ChangeRefusedError if the planned `record` discards data, and the spec does not allow that."""
+    if record is not None and discards_data(desired, record, lockout) and not desired.allow_data_loss:
+        raise ChangeRefusedError(
+            "a restore in place needs consent"
+            if record.is_preparing
+            else "resuming the restore needs consent, because clients may have had access since it began",
+            where=desired.instance,
+            cause=f"it replaces all keys and functions with {record.origin}",
+            remedy="Set `allowDataLoss: true` for this `pulumi up`, or remove `bootstrap`.",
+        )
+
+
+def describe_withdrawal(record: BootstrapRecord) -> str:
+    """Return the preview line for an active bootstrap whose key was removed."""
+    if record.state is BootstrapState.STARTED:
+        return f"cancel the bootstrap and serve a partial copy of {record.origin}, which needs `allowDataLoss`"
+    return "cancel the bootstrap, which has changed no data" if record.is_preparing else "admit clients"
+
+
+def recovery_options(record: BootstrapRecord) -> str:
+    """Return the remedy for an instance with a partial dataset."""
+    token = f" and the token `{record.token}`" if record.token else ""
+    previous = f" Backup {record.safety_backup} has the previous data." if record.safety_backup else ""
+    return (
+        f"Clients stay locked out. To finish, run `pulumi up` with this or another origin in `bootstrap`{token}."
+        f"{previous} To serve the partial data instead, remove `bootstrap` and set `allowDataLoss: true`."
+    )

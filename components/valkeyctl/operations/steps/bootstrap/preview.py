@@ -1,0 +1,157 @@
+"""The preview of a bootstrap: its origin, its size, and whether it fits. Read-only.
+
+Only data that may not be replaced, or a backup of a newer release, fails the preview. Any other problem is a warning:
+the same `pulumi up` may create what is missing, and the Job repeats every check before it writes the first key.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, encoding_settings
+from valkeyctl.backup.manifest import Creator, NewerBackupError
+from valkeyctl.backup.names import LATEST
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.restore.copy import not_empty
+from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import key_count, parse_info
+from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.kube.records.lockout import LockoutState, read_lockout
+from valkeyctl.kube.records.status import read_status
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec
+from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, kube_client
+from valkeyctl.operations.observe.live_instance import find_instance
+from valkeyctl.operations.steps.bootstrap.estimate import NotReadableError, estimate
+from valkeyctl.operations.steps.bootstrap.plan import discards_data, plan_bootstrap, require_consent
+
+_CHECKED_LATER = "`pulumi up` checks that the data fits before it writes a key"
+
+
+def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: bool) -> None:
+    """Log what the next update does about the `bootstrap` key. Raises PermanentError or ChangeRefusedError.
+
+    `is_changed` is whether the key differs from that of the last successful update.
+    """
+    spec = desired.bootstrap
+    status = None
+    lockout = LockoutState.UNKNOWN
+    if spec is None or desired.paused:
+        return
+    with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+        scope = kube_client(desired.ref), desired.namespace, desired.instance
+        # One assignment, so that a failure of either read leaves both defaults.
+        status, lockout = read_status(*scope), read_lockout(*scope)
+    record = plan_bootstrap(desired, status, lockout)
+    if record is None or not record.is_active:
+        is_fulfilled = record is not None and record.origin == spec.origin and spec.token in ("", record.token)
+        if is_changed and not is_fulfilled:
+            reason = f"the token `{spec.token}` has been used" if spec.token else "it runs only once"
+            log.warn(
+                f"`bootstrap` has no effect, because {reason}. To replace the data with {spec.origin}, set a new "
+                "`bootstrap.inPlace.token`."
+            )
+    elif record.state is BootstrapState.VERIFIED:
+        log.log_planned(f"admit clients to the verified copy of {record.origin}")
+    else:
+        _preview_existing_keys(desired, spec, record, lockout, log)
+        action = f"{'copy' if spec.source else 'restore'} {spec.origin}"
+        # The Job keeps the backup that it selected, even if a newer one exists now.
+        selected = replace(spec, backup=record.backup) if record.backup and spec.backup == LATEST else spec
+        _preview_origin(desired, selected, log, action=action, capacity=_capacity(desired))
+        require_consent(desired, record, lockout)
+
+
+def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Engine) -> None:
+    """Log the size of a source that the instance is about to follow, and whether it fits."""
+    # A replica does not evict keys, whatever its policy.
+    capacity = replace(_capacity(desired), policy="noeviction")
+    spec = BootstrapSpec(origin=str(source.address), source=source)
+    _preview_origin(desired, spec, log, action=f"replicate {source.address}", capacity=capacity)
+
+
+def _preview_existing_keys(
+    desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord, lockout: LockoutState, log: Engine
+) -> None:
+    if record.state is BootstrapState.STARTED:
+        origin = f" from backup {record.backup}" if record.backup else ""
+        log.log_planned(f"resume the interrupted bootstrap{origin}")
+    keys = _count_keys(desired)
+    if discards_data(desired, record, lockout):
+        # A count of 0 may also mean that no server responded.
+        contents = f"all data ({pluralize(keys, 'key')} now)" if keys else "all data"
+        backup = "after a backup of it" if spec.backup_first and record.is_preparing else "WITHOUT a backup of it"
+        log.log_planned(
+            f"DATA LOSS: discard {contents} {backup}, and lock clients out until the restore is verified", warn=True
+        )
+    elif keys and lockout is not LockoutState.DISCARDABLE:
+        raise not_empty(f"it has {pluralize(keys, 'key')}")
+
+
+def _count_keys(desired: AssignmentInputs) -> int:
+    """Return the number of keys, counting the fullest reachable member of each shard."""
+    by_shard: dict[int, int] = {}
+    with suppress(ValkeyctlError):
+        live = find_instance(desired.ref)
+        if live is None:
+            return 0
+        with ConnectionPool(live.dialer, timeout_s=REPLY_TIMEOUT_S) as pool:
+            replies = pool.each(live.discovery(), lambda client: client.execute([("INFO", "keyspace")])[0])
+        for member, reply in replies.items():
+            if isinstance(reply, bytes):
+                by_shard[member.shard] = max(by_shard.get(member.shard, 0), key_count(parse_info(reply)))
+    return sum(by_shard.values())
+
+
+def _preview_origin(
+    desired: AssignmentInputs, spec: BootstrapSpec, log: Engine, *, action: str, capacity: Capacity
+) -> None:
+    try:
+        api = kube_client(desired.ref)
+        names = (desired.namespace, desired.instance)
+        status = read_status(api, *names) if spec.backup == LATEST else None
+        found = estimate(api, spec, Creator.from_status(*names, desired.owner, status))
+    except NewerBackupError:
+        raise
+    except ValkeyctlError as error:
+        log.log_planned(
+            f"{action} (size unknown: {error.problem.rstrip('.')}); {_CHECKED_LATER}",
+            warn=not isinstance(error, NotReadableError),
+        )
+        return
+    if found.dataset is None:
+        log.log_planned(f"{action} ({found.summary}; size in memory unknown); {_CHECKED_LATER}")
+    else:
+        verdict, is_problem = _describe_fit(found.dataset, capacity)
+        log.log_planned(f"{action} ({found.summary}); {verdict}", warn=is_problem)
+
+
+def _capacity(desired: AssignmentInputs) -> Capacity:
+    """Return the limits that the desired settings give the servers. A missing setting has Valkey's default."""
+    settings = {**(desired.settings or {}).get("restart", {}), **desired.live_settings}
+    databases = settings.get("databases", 16) if desired.cluster is None else settings.get("cluster-databases", 1)
+    return Capacity(
+        shards=desired.shards,
+        maxmemory=int(settings.get("maxmemory", 0)),
+        policy=settings.get("maxmemory-policy", "noeviction"),
+        databases=int(databases),
+        encoding=encoding_settings(settings),
+    )
+
+
+def _describe_fit(dataset: Dataset, capacity: Capacity) -> tuple[str, bool]:
+    """Return whether the data fits as a clause, and whether that is a problem."""
+    try:
+        if warning := check_fit(dataset, capacity):
+            return warning, True
+    except PermanentError as error:
+        return f"this will fail, because {error.message}", True
+    if not capacity.maxmemory:
+        return "the instance has no `maxmemory` to compare that with", False
+    total = format_bytes(capacity.shards * capacity.maxmemory)
+    return f"it fits into `maxmemory`, {total} in {pluralize(capacity.shards, 'shard')}", False

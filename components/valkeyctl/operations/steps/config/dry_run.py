@@ -1,0 +1,291 @@
+"""Testing directives before they are written, so that an invalid one never reaches a configuration file.
+
+Static validation has already run. This catches what only a server can check: a locale, a `maxclients` that the host
+must allow, conflicting directives, or a name that an image of unknown version lacks. Live directives are tested on a
+running server. Restart-only directives are tested in a dry-run Job, as are live ones if no server is suitable.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, replace
+from typing import Any
+
+from valkeyctl.dataplane.auth.acl import render_users
+from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.dataplane.connection.client import Client, Dialer
+from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
+from valkeyctl.dataplane.info import minor_version, parse_info
+from valkeyctl.dataplane.model import Endpoint, Member, one_line
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
+from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_state_of
+from valkeyctl.operations.inputs.change import Change, PreflightInputs, StartInputs
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.session import dialer_of
+from valkeyctl.operations.steps.auth.user_check import RulesRejectedError, rules_rejected, try_rules
+from valkeyctl.operations.steps.pods.jobs import follow_job, temporary_job
+
+DRY_RUN_REPLY_TIMEOUT_S = 2.0
+MAX_TEST_CANDIDATES = 4
+"""Maximum number of members to query in search of a test server. Unreachable members are skipped."""
+_UNSAFE_TO_TEST = ("maxmemory", "appendonly", "save", "cluster-node-timeout", "min-replicas-to-write")
+"""Directives with effects that outlast an immediate revert: evictions, a new file, a failed peer, rejected writes."""
+
+
+class ConfigRejectedError(ValkeyctlError):
+    """A server rejected a desired directive, or the image is unsupported. No configuration was written."""
+
+
+def dry_run_config(change: Change) -> None:
+    """Test the directives and users if they or the image changed. Raises ConfigRejectedError or RulesRejectedError.
+
+    If the dry-run Job cannot run, that is logged and the update continues.
+    """
+    old = change.old
+    new = change.as_pause
+    settings = new.settings if new.settings != old.settings else {}
+    restarts = new.start is not None and new.start != old.start
+    users = [user for user in new.users if restarts or user not in old.users]
+    # The new servers may know commands that the running ones reject, so only the Job can test the users for them.
+    replaces_pods = new.workload_revision != old.workload_revision
+    live_users = () if replaces_pods else users
+    is_untested = bool(settings or live_users) and not _test_on_running_server(new, settings, live_users)
+    needs_job = restarts or is_untested or (users and replaces_pods)
+    if new.start is not None and needs_job:
+        _test_in_job(new, new.start, users, change.engine)
+
+
+def dry_run_sentinel_image(change: Change) -> None:
+    """Test the image of the instance's own Sentinels if it changed. Raises ConfigRejectedError."""
+    new = change.new
+    if new.sentinel_image and new.sentinel_image != change.old.sentinel_image:
+        defaults = replace(new, settings={}, dry_run_placement=new.sentinel_placement)
+        _test_in_job(defaults, StartInputs(new.sentinel_image), (), change.engine)
+
+
+def _test_on_running_server(new: PreflightInputs, settings: Mapping[str, str], users: Sequence[UserSpec]) -> bool:
+    """Test live directives and users on a running server, and return whether a suitable server completed the test.
+
+    The test reverts its changes immediately. If that fails, the server's agent reverts them within seconds.
+    """
+    try:
+        dialer = dialer_of(new, new.api)
+        test_server = _pick_test_server(dialer, list(new.discovery().values()), new.version)
+        if test_server is None:
+            return False
+        with closing(Client(test_server, dialer, DRY_RUN_REPLY_TIMEOUT_S)) as session:
+            for user in users:
+                try_rules(session, user)
+            _try_settings(session, settings)
+    except (ConfigRejectedError, RulesRejectedError):
+        raise
+    except ValkeyctlError:
+        return False  # Later steps report unreachable servers.
+    return True
+
+
+def _test_in_job(new: PreflightInputs, start: StartInputs, users: Sequence[UserSpec], engine: Engine) -> None:
+    directives = {"cluster-enabled": "no" if new.is_replication_group else "yes", **start.settings, **new.settings}
+    lines = (
+        *map(loadmodule_directive, start.modules),
+        *(directive(name, value) for name, value in directives.items()),
+    )
+    text = "".join(f"{line}\n" for line in lines)
+    if start.lacks_modules:
+        users = ()
+    # Rename the users, because the script needs the server's own `default` to stop it.
+    acl = render_users(replace(user, name=f"user-{index}").to_user() for index, user in enumerate(users))
+    outcome = run_dry_run_job(new, start.image, text, acl, engine)
+    if outcome.image_problem:
+        raise ConfigRejectedError(
+            f"image {start.image} is not a supported Valkey; no Pod was changed",
+            cause=outcome.image_problem,
+            remedy="Set `version`, or an `image` with Valkey 8.0 or later, valkey-cli and a POSIX shell.",
+        )
+    if error := _ACL_ERROR.search(outcome.refusal):
+        raise rules_rejected(users[int(error["line"]) - 1], error["cause"])
+    if outcome.refusal:
+        keys = "`config` or `modules`" if start.modules else "`config`"
+        raise _refused(f"a temporary server with image {start.image}", outcome.refusal, keys=keys)
+    if outcome.skip_reason:
+        engine.info(f"skipped the config dry run: {outcome.skip_reason}")
+
+
+def _refused(server: str, cause: str, where: str = "", keys: str = "`config`") -> ConfigRejectedError:
+    return ConfigRejectedError(
+        f"{server} rejected the config; nothing was written",
+        where=where,
+        cause=cause,
+        remedy=f"Correct the setting under {keys}.",
+    )
+
+
+def _try_settings(session: Client, settings: Mapping[str, str]) -> None:
+    """Apply the settings with `CONFIG SET` and revert them. Raises ConfigRejectedError, or as `Client.execute`."""
+    reply = session.execute([("CONFIG", "GET", *settings)])[0] if settings else None
+    current = parse_config_get(reply) if isinstance(reply, list) else {}
+    # A directive that this server lacks belongs to another version. Unknown names are reported elsewhere.
+    testable = {name: value for name, value in settings.items() if name in current and name not in _UNSAFE_TO_TEST}
+    changed = changed_settings(testable, current)
+    if not changed:
+        return
+    reply = session.execute([("CONFIG", "SET", *_config_args(changed))])[0]
+    if isinstance(reply, ReplyError):
+        raise _refused("a running server", reply.cause, reply.where)
+    session.execute([("CONFIG", "SET", *_config_args({name: current[name] for name in changed}))])
+
+
+def _pick_test_server(dialer: Dialer, endpoints: list[Endpoint], version: str) -> Endpoint | None:
+    """Return a reachable member of the desired minor version. Prefer a replica, because it takes no client writes."""
+    primary: Endpoint | None = None
+    candidates = sorted(endpoints, key=lambda candidate: (-candidate.member.ordinal, candidate.member.shard))
+    for endpoint in candidates[:MAX_TEST_CANDIDATES]:
+        try:
+            with closing(Client(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)) as session:
+                reply = session.execute([("INFO", "server", "replication")])[0]
+        except ValkeyctlError:
+            continue
+        info = parse_info(reply) if isinstance(reply, bytes) else {}
+        if minor_version(version) and minor_version(info.get("valkey_version", "")) == minor_version(version):
+            if info["role"] == "slave":
+                return endpoint
+            primary = primary or endpoint
+    return primary
+
+
+def _config_args(settings: Mapping[str, str]) -> Iterator[str]:
+    return (word for pair in settings.items() for word in pair)
+
+
+#: Seconds to wait for the dry-run Pod: long enough to pull the image without delaying the update too much.
+DRY_RUN_TIMEOUT_S = 30.0
+_POLL_S = 0.15
+#: Exit codes from this value up mean that the container was killed or its command did not run.
+_FIRST_RUNTIME_EXIT_CODE = 125
+_UNSUPPORTED_IMAGE_EXIT_CODE = 64
+#: The container runtime's error for an image without a shell.
+_NO_SHELL = '"sh": executable file not found'
+#: After the checks of the image, the container's exit code is the server's own. The server exits with an error if it
+#: rejects the file, and otherwise on `SHUTDOWN NOSAVE`. It listens only on a Unix socket, so no client can reach it.
+_SCRIPT = f"""unsupported() {{ echo "$1"; exit {_UNSUPPORTED_IMAGE_EXIT_CODE}; }}
+for program in valkey-server valkey-cli; do command -v $program >/dev/null || unsupported "it has no $program"; done
+version=$(valkey-server --version) version=${{version#* v=}}
+case $version in [0-7].*) unsupported "its server has version ${{version%% *}}" ;; esac
+printf '%s' "$SETTINGS" >valkey.conf
+printf '%s' "$USERS" >users.acl
+(while kill -0 $$ && ! valkey-cli -s ./socket shutdown nosave; do sleep 0.1; done) >/dev/null 2>&1 &
+exec valkey-server valkey.conf --port 0 --unixsocket ./socket --aclfile users.acl
+"""
+#: The server's report of the first invalid line in the ACL file.
+_ACL_ERROR = re.compile(r"users\.acl:(?P<line>\d+): (?P<cause>.*?)\s*(users\.acl:\d+:|WARNING: |$)")
+
+
+@dataclass(frozen=True)
+class DryRunResult:
+    """The result of a dry run. All fields are "" if the server started.
+
+    Attributes:
+        refusal: The server's error message.
+        image_problem: Why the image is not a supported Valkey.
+        skip_reason: Why the dry run could not be performed.
+    """
+
+    refusal: str = ""
+    image_problem: str = ""
+    skip_reason: str = ""
+
+
+def run_dry_run_job(inputs: PreflightInputs, image: str, text: str, acl: str, operation: Operation) -> DryRunResult:
+    """Start an empty, isolated server in a Job, return the outcome, and delete the Job.
+
+    The server runs `image` with `text` as its `valkey.conf`, and `acl` as its ACL file. A Kubernetes error is returned
+    in `DryRunResult.skip_reason` instead of raised.
+    """
+    poll = Poll(f"a temporary server with image {image} to test the config", DRY_RUN_TIMEOUT_S, _POLL_S, operation)
+    pod = None
+    try:
+        with temporary_job(inputs.api, inputs, "dry-run", _pod(image, text, acl, inputs.dry_run_placement)) as job:
+            for _, pod in follow_job(inputs.api, job, poll, is_temporary=True):
+                if pod is not None and (outcome := outcome_of(pod)) is not None:
+                    return outcome
+    except KubeError as error:
+        return DryRunResult(skip_reason=error.problem)
+    reason = "the dry-run Job created no Pod" if pod is None else "the dry-run Pod did not start"
+    return DryRunResult(skip_reason=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
+
+
+def outcome_of(pod: Object) -> DryRunResult | None:
+    """Return the outcome of a dry-run Pod, or None if it may still produce one. Pure."""
+    for container in (pod.get("status") or {}).get("containerStatuses") or []:
+        terminated = (container.get("state") or {}).get("terminated")
+        if container.get("name") == "dry-run" and terminated:
+            code = int(terminated.get("exitCode") or 0)
+            output = exit_message_of(str(terminated.get("message") or ""))
+            if code == _UNSUPPORTED_IMAGE_EXIT_CODE:
+                return DryRunResult(image_problem=output or "it has no supported valkey-server")
+            if _NO_SHELL in str(terminated.get("message")):
+                return DryRunResult(image_problem="it has no sh")
+            if 0 < code < _FIRST_RUNTIME_EXIT_CODE:
+                return DryRunResult(refusal=output or f"the server exited with code {code}")
+            return DryRunResult(
+                skip_reason=f"the server did not run: {output or terminated.get('reason')}" if code else ""
+            )
+    states = pod_state_of(Member(0, 0), pod, None)
+    if states.stuck or states.reason in NO_CAPACITY_REASONS:
+        return DryRunResult(skip_reason=one_line(f"{states.reason}: {states.message}"))
+    return None
+
+
+def _pod(image: str, text: str, acl: str, placement: Mapping[str, Any]) -> Object:
+    """Return a Pod spec that meets the `restricted` Pod Security Standard, with limits in case a quota needs them.
+
+    `placement` holds extra Pod spec fields, so that the Pod is admitted, is scheduled and pulls its image like the
+    instance's Pods.
+    """
+    amounts = {"cpu": "250m", "memory": "128Mi"}
+    return {
+        "restartPolicy": "Never",
+        "automountServiceAccountToken": False,
+        "enableServiceLinks": False,
+        "terminationGracePeriodSeconds": 1,
+        "securityContext": {
+            "runAsNonRoot": True,
+            "runAsUser": 999,
+            "runAsGroup": 999,
+            "fsGroup": 999,
+            "seccompProfile": {"type": "RuntimeDefault"},
+        },
+        **placement,
+        "containers": [
+            {
+                "name": "dry-run",
+                "image": image,
+                "command": ["sh", "-c", _escape_dollars(_SCRIPT)],
+                "workingDir": "/dry-run",
+                "env": [
+                    {"name": "SETTINGS", "value": _escape_dollars(text)},
+                    {"name": "USERS", "value": _escape_dollars(acl)},
+                ],
+                "resources": {"requests": amounts, "limits": amounts},
+                "securityContext": {
+                    "allowPrivilegeEscalation": False,
+                    "readOnlyRootFilesystem": True,
+                    "capabilities": {"drop": ["ALL"]},
+                },
+                "terminationMessagePolicy": "FallbackToLogsOnError",
+                "volumeMounts": [{"name": "dry-run", "mountPath": "/dry-run"}],
+            }
+        ],
+        "volumes": [{"name": "dry-run", "emptyDir": {"sizeLimit": "64Mi"}}],
+    }
+
+
+def _escape_dollars(text: str) -> str:
+    """Escape `$` as `$$`, because Kubernetes expands `$` references in commands and environment values."""
+    return text.replace("$", "$$")

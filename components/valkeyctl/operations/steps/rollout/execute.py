@@ -1,0 +1,390 @@
+"""Execution of a rollout: evicts Pods, waits for their replacements and switches primaries over.
+
+`plan.rollout` chooses the steps. The loop runs under the Lease of `pulumi up`. In the meantime the agents only guard
+their own servers and fail over a lost primary.
+"""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Generic, Protocol, TypeVar
+
+from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
+from valkeyctl.dataplane.cluster.steps import Action
+from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.operation import SILENT, Operation
+from valkeyctl.dataplane.placement.primaries import with_protected_majority, with_spread_primaries
+from valkeyctl.dataplane.reconcile.loop import SETTLE_S
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
+from valkeyctl.dataplane.reconcile.steps import Wait
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.plan import plan as plan_group
+from valkeyctl.dataplane.replication.steps import Action as GroupAction
+from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.pods.placement import placement_of
+from valkeyctl.kube.pods.state import PodState
+from valkeyctl.operations.inputs.session import ClusterSession
+from valkeyctl.operations.plan.rollout import await_extra_copies, plan_meanwhile, plan_rollout
+from valkeyctl.operations.plan.rollout_model import (
+    POLL_S,
+    Await,
+    Finished,
+    ObservedCluster,
+    ObservedGroup,
+    ObservedInstance,
+    Refuse,
+    Replace,
+    RolloutOptions,
+    RolloutStep,
+    SwitchPrimaries,
+    rollout_pods,
+    serving_primary,
+)
+from valkeyctl.operations.plan.stranded import may_be_stranded
+from valkeyctl.operations.steps.pods.watch import SidecarWatch
+from valkeyctl.operations.steps.primary.switchover import GroupLoop
+from valkeyctl.operations.steps.rollout.canary import CANARY_POLL_S, Canary
+from valkeyctl.operations.steps.rollout.evict import EVICTION_RETRY_S, PodReplacer
+
+SpecT = TypeVar("SpecT")
+ViewT = TypeVar("ViewT", View, ReplicationView)
+
+MAX_STEP_AGE_S = 0.5
+"""Seconds after which a replacement is planned again, because its Pod may have the only copy by then."""
+
+
+def _members(primaries: Mapping[int, int]) -> set[Member]:
+    return {Member(shard, ordinal) for shard, ordinal in primaries.items()}
+
+
+class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
+    """The rolling update of an instance. Subclasses connect it to a topology's reconcile loop and switchover."""
+
+    def __init__(self, replacer: PodReplacer, options: RolloutOptions) -> None:
+        self._replacer = replacer
+        self._options = options
+        self._extra = replacer.session.desired.extra_members
+        self._sidecars = SidecarWatch()
+        self._canary = Canary(replacer.discovery, replacer.reporter.deadline)
+
+    def plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
+        self._replacer.poll(members_missing=bool(view.missing))
+        if any(map(may_be_stranded, self._replacer.pods)):
+            self._replacer.replace_stranded(self._observed(spec, view))
+        if self._extra and (failing := self._replacer.reporter.deadline.failing_syncs):
+            self._replacer.room.check_syncs(failing, self._observed(spec, view), rollout_pods(self._replacer.pods))
+        planned = self._plan(spec, view)
+        if isinstance(planned, Done) or not self._replacer.outdated:
+            return planned
+        return Done() if isinstance(self._next_step(spec, view), Replace) else planned
+
+    def _replace_outdated_pods(self) -> ViewT:
+        """Reconcile and execute rollout steps until no Pod is outdated. Return the final observed state."""
+        replacer = self._replacer
+        step: RolloutStep | None = None
+        poll = Poll("the rollout", float("inf"), POLL_S)
+        for _ in poll:
+            replacer.operation.check_interrupted()
+            view = self._reconcile(self.plan_pass)
+            if not replacer.outdated:
+                return view
+            replacer.refresh()
+            spec = self._current_spec()
+            step = self._next_step(spec, view)
+            if isinstance(step, Finished) and isinstance(self._plan(spec, view), Done):
+                return view
+            self._execute(step, view)
+            if replacer.outdated and replacer.reporter.deadline.has_passed:
+                break
+            if isinstance(step, Await):
+                poll.interval_s = step.interval_s
+            else:
+                poll.interval_s = POLL_S if isinstance(step, Finished) else 0.0
+        raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
+
+    def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
+        replacer = self._replacer
+        instance = self._observed(spec, view)
+        pods = rollout_pods(replacer.pods)
+        step = plan_rollout(instance, pods, self._options)
+        if isinstance(step, SwitchPrimaries) and replacer.pending_dns(_members(step.primaries)):
+            step = plan_meanwhile(instance, pods, self._options) or step
+        step = await_extra_copies(instance, pods, step, self._extra) or step
+        disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
+        if disrupts and (reason := self._sidecars.pending(replacer.pods)):
+            replacer.operation.progress(reason)
+            return Await(reason)
+        if disrupts and (reason := self._canary.pending(step, replacer.pods)):
+            replacer.operation.progress(reason)
+            return Await(reason, CANARY_POLL_S)
+        if disrupts and (reason := self._pending_failover()):
+            replacer.operation.progress(reason)
+            return Await(reason, CANARY_POLL_S)
+        if isinstance(step, SwitchPrimaries) and (reason := replacer.pending_dns(_members(step.primaries))):
+            replacer.operation.progress(reason)
+            return Await(reason, CANARY_POLL_S)
+        return step
+
+    def _pending_failover(self) -> str:
+        """Return what to wait for before a failover could promote the extra copies, once they are in sync, or ""."""
+        return ""
+
+    def _execute(self, step: RolloutStep, view: ViewT) -> None:
+        match step:
+            case Replace():
+                if not self._replacer.replace(step):
+                    self._reconcile(self._retry_eviction)
+            case SwitchPrimaries():
+                self._switch_over(step.primaries, view)
+            case Refuse():
+                raise BlockedError(step.what, where=self._replacer.ref.instance, cause=step.cause, remedy=step.remedy)
+            case Await() | Finished():
+                pass
+
+    def _retry_eviction(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Retry a refused eviction for as long as the planner still calls for a replacement.
+
+        Returns Done when a Pod is removed or when another step takes priority. Replanning on every attempt matters:
+        another member may have failed or restarted empty, which leaves this Pod with the only copy.
+        """
+        self._replacer.refresh(if_older_than_s=EVICTION_RETRY_S)
+        step = self._next_step(spec, view)
+        if not isinstance(step, Replace) or self._replacer.replace(step):
+            return Done()
+        return Steps((), (Wait(step.members[0], "the PodDisruptionBudget allows its eviction"),))
+
+    @abstractmethod
+    def _current_spec(self) -> SpecT:
+        """Return the spec to reconcile to. It names no desired primary: primaries are placed after the rollout."""
+
+    @abstractmethod
+    def _reconcile(self, planner: Callable[[SpecT, ViewT], Plan[StepT]]) -> ViewT:
+        """Run the reconcile loop until `planner` returns Done, and return the last observation."""
+
+    @abstractmethod
+    def _plan(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Return the reconcile plan."""
+
+    @abstractmethod
+    def _observed(self, spec: SpecT, view: ViewT) -> ObservedInstance:
+        """Return the rollout planner's input, with the desired primaries as the preferred switchover targets."""
+
+    @abstractmethod
+    def _switch_over(self, primaries: Mapping[int, int], view: ViewT) -> None:
+        """Switch each shard in `primaries` over to the member with the given ordinal."""
+
+
+class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
+    """The rolling update of a replication group.
+
+    `desired_primary` is the ordinal of the preferred switchover target. The caller sets it before `run`.
+    """
+
+    def __init__(self, loop: GroupLoop, options: RolloutOptions, replacer: PodReplacer) -> None:
+        super().__init__(replacer, options)
+        self.desired_primary: int | None = None
+        self._loop = loop
+
+    def run(self) -> ReplicationView:
+        """Reconcile the servers, replace all outdated Pods, and return the final observed state.
+
+        The primary moves only as the rollout needs; the caller places it afterward. Idempotent and resumable. Raises
+        BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
+        """
+        self._replacer.begin()
+        return self._replace_outdated_pods()
+
+    def _pending_failover(self) -> str:
+        return self._loop.mode.pending_discovery(self._extra[0]) if self._extra else ""
+
+    def _execute(self, step: RolloutStep, view: ReplicationView) -> None:
+        # A Pod takes its EndpointSlices with it, and the rollout would end at the switchover anyway.
+        if isinstance(step, Replace) and not step.not_running:
+            planned_at = time.monotonic()
+            self._loop.require_routing(f"replace the Pod of {step.members[0]}")
+            if time.monotonic() - planned_at > MAX_STEP_AGE_S:
+                self._reconcile(self._retry_eviction)
+                return
+        super()._execute(step, view)
+
+    def _current_spec(self) -> ReplicationSpec:
+        return self._loop.mode.with_primary(self._loop.group.spec)
+
+    def _reconcile(self, planner: Callable[[ReplicationSpec, ReplicationView], Plan[GroupAction]]) -> ReplicationView:
+        return self._loop.reconcile(planner)
+
+    def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[GroupAction]:
+        return plan_group(spec, view)
+
+    def _observed(self, spec: ReplicationSpec, view: ReplicationView) -> ObservedInstance:
+        return ObservedGroup(replace(spec, primary=self.desired_primary), view, self._extra)
+
+    def _switch_over(self, primaries: Mapping[int, int], view: ReplicationView) -> None:
+        if (primary := serving_primary(self._current_spec(), view)) is not None:
+            self._loop.switch_over(Member(0, primaries[0]), primary)
+
+
+ClusterPlanner = Callable[[Spec, View], Plan[Action]]
+
+
+class ClusterLoop(Protocol):
+    """The reconcile loop of a cluster within one update."""
+
+    def run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
+        """Reconcile until `decide` returns Done, for at most `timeout_s` seconds, and return the last observation."""
+        ...
+
+
+SWITCHOVER_TIMEOUT_S = 60.0
+"""Seconds allowed for one `CLUSTER FAILOVER`, including the wait for an eligible replica."""
+EXTRA_SWITCHOVER_S = 6.0
+"""Additional seconds for each further shard. Switchovers run sequentially, and the servers may have to retry one."""
+_PLACEMENT_ATTEMPTS = 3
+"""Maximum rounds of primary placement in one update, in case Pods are rescheduled in between."""
+_NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does not allow `get` on `nodes`"
+
+
+class ClusterRollout(Rollout[Spec, View, Action]):
+    """The rolling update of a cluster, its slot migration, and the placement of its primaries.
+
+    Each is idempotent and resumable, and raises BlockedError, DeadlineExceededError, KubeError, or the errors of the
+    operation.
+    """
+
+    def __init__(
+        self, session: ClusterSession, options: RolloutOptions, replacer: PodReplacer, loop: ClusterLoop
+    ) -> None:
+        super().__init__(replacer, options)
+        self._session = session
+        self._loop = loop
+        self._keeps_slots = False
+
+    def replace_pods(self) -> None:
+        """Replace all outdated Pods, while every shard keeps its slots."""
+        self._keeps_slots = True
+        self._replacer.begin()
+        self._replace_outdated_pods()
+        self._keeps_slots = False
+
+    def migrate_slots(self) -> None:
+        """Reconcile the cluster to its layout. Only an outdated Pod that holds this up is replaced.
+
+        Also raises MigrationRefusedError, if a key is too large for the running servers.
+        """
+        replacer = self._replacer
+        replacer.begin()
+        spec = self._current_spec()
+        for _ in Poll("the slot migration", replacer.reporter.deadline, POLL_S):
+            view = self._reconcile(self.plan_pass)
+            if not replacer.outdated or isinstance(self._plan(spec, view), Done):
+                return
+            replacer.refresh()
+            self._execute(self._next_step(spec, view), view)
+        raise replacer.timeout_error("slots remain to migrate")
+
+    def run(self) -> View:
+        """Repair whatever still differs from the spec, place the primaries, and return the final observed state."""
+        self._replacer.begin()
+        view = self._replace_outdated_pods()
+        self._replacer.pause_deployments()
+        return self._place_primaries(view)
+
+    def _current_spec(self) -> Spec:
+        return replace(self._session.spec, primaries={}, keep_slots=self._keeps_slots)
+
+    def _reconcile(self, planner: ClusterPlanner) -> View:
+        return self._loop.run_loop(self._current_spec(), planner, float("inf"))
+
+    def _plan(self, spec: Spec, view: View) -> Plan[Action]:
+        return plan(defer_migration_until_upgraded(spec, view, outdated=bool(self._replacer.outdated)), view)
+
+    def _observed(self, spec: Spec, view: View) -> ObservedInstance:
+        return ObservedCluster(replace(spec, primaries=self._session.spec.primaries), view, self._extra)
+
+    def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002 - observes again
+        timeout_s = SWITCHOVER_TIMEOUT_S + (len(primaries) - 1) * EXTRA_SWITCHOVER_S
+        self._loop.run_loop(replace(self._current_spec(), primaries=dict(primaries)), _SwitchoverPlanner(), timeout_s)
+
+    def _place_primaries(self, view: View) -> View:
+        """Switch primaries over to their final members, based on where the Pods run after the rollout.
+
+        Repeats up to `_PLACEMENT_ATTEMPTS` times, because a Pod may be rescheduled in the meantime. Any remaining
+        imbalance is left to the next update.
+        """
+        session = self._session
+        replacer = self._replacer
+        is_new = not session.spec.formed
+        for _ in range(_PLACEMENT_ATTEMPTS):
+            if session.desired.spread_primaries or session.desired.protects_majority or is_new:
+                replacer.refresh()
+            spec = with_placed_primaries(session, view, replacer.pods, replacer.operation, is_new=is_new)
+            if isinstance(plan(spec, view), Done):
+                break
+            if not is_new:
+                serving = {member for member, node in view.nodes.items() if node.role is Role.PRIMARY}
+                replacer.await_dns(_members(spec.primaries) - serving)
+            view = self._loop.run_loop(spec, plan, float("inf"))
+        return view
+
+
+@dataclass
+class _SwitchoverPlanner:
+    """A cluster planner that performs only switchovers. Use one instance per reconcile loop.
+
+    It also returns Done if the switchovers are only waiting while the cluster needs another repair. The rollout then
+    reconciles the cluster and picks the candidates again. Otherwise it could wait forever for a Pod that restarted
+    empty and that nothing attaches as a replica. It gives up only after `SETTLE_S` seconds, because every switchover
+    passes through brief idle states and the next switchover should follow immediately.
+    """
+
+    _stalled_since: float | None = None
+
+    def __call__(self, spec: Spec, view: View) -> Plan[Action]:
+        """Return the plan of `plan_roles`, or Done if it has stalled."""
+        planned = plan_roles(spec, view)
+        only_waits = isinstance(planned, Steps) and not planned.actions
+        if not only_waits or isinstance(plan(replace(spec, primaries={}, keep_slots=True), view), Done):
+            self._stalled_since = None
+            return planned
+        now = time.monotonic()
+        self._stalled_since = self._stalled_since or now
+        return Done() if now - self._stalled_since >= SETTLE_S else planned
+
+
+def with_placed_primaries(
+    session: ClusterSession,
+    view: View,
+    pods: Sequence[PodState],
+    operation: Operation = SILENT,
+    *,
+    is_new: bool = False,
+    is_update: bool = True,
+) -> Spec:
+    """Return the session's spec with `primaries` set to the best placement for the Pods' current locations.
+
+    The primaries are spread evenly if the spec requests that, or if the cluster was just formed (`is_new`): a Pod that
+    started late loses its slots to another member. Otherwise an update makes only the switchovers that the agents would
+    make right after it. Those are not drift, so they are omitted unless `is_update` is set.
+
+    If spreading is enabled and RBAC forbids reading Nodes, `operation` receives a notice. Raises KubeError.
+    """
+    desired = session.desired
+    default_axes = ("zone", "node") if is_new else ()
+    axes = desired.spread_primaries or default_axes
+    if not axes:
+        if is_update and desired.protects_majority:
+            return with_protected_majority(session.spec, view, placement_of(session.api, pods))
+        return session.spec
+    placement = placement_of(session.api, pods, with_zones="zone" in axes)
+    if not placement.can_read_nodes and desired.spread_primaries:
+        operation.progress(_NO_ZONES)
+    return with_spread_primaries(
+        session.spec, view, placement, prefer_zero=desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
+    )
