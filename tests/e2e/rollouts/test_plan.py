@@ -55,6 +55,8 @@ def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> 
     assert_ran_as_previewed(preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "resize", "replace", "reconcile")
     assert [probe.command(kube, stack.namespace, pod, "GET key").strip() for pod in pods] == ["kept", "kept"]
 
-    # This changes the StatefulSet, but not its template.
+    stack.run("preview", "--expect-no-changes")
+
+    # This changes the StatefulSet, but replaces no Pod.
     stack.merge(INSTANCE, replicas=0)
     assert "replace" not in stack.run("preview").log.diagnostics()

@@ -20,11 +20,11 @@ def selects(selector: Mapping[str, Any] | None, labels: Labels, *, undecided: Co
         *({"key": key, "operator": "In", "values": [value]} for key, value in equalities.items()),
         *(selector.get("matchExpressions") or ()),
     ]
-    return all(one.get("key") in undecided or holds(one, labels, default=True) for one in requirements)
+    return all(one.get("key") in undecided or _holds(one, labels) for one in requirements)
 
 
-def holds(requirement: Mapping[str, Any], labels: Labels, *, default: bool = False) -> bool:
-    """Return whether `labels` satisfy an entry of `matchExpressions`, or `default` if its operator is not known."""
+def _holds(requirement: Mapping[str, Any], labels: Labels) -> bool:
+    """Return whether `labels` satisfy an entry of `matchExpressions`, or True if its operator is not known."""
     key = str(requirement.get("key"))
     values: Collection[str] = requirement.get("values") or ()
     results = {
@@ -33,4 +33,4 @@ def holds(requirement: Mapping[str, Any], labels: Labels, *, default: bool = Fal
         "Exists": key in labels,
         "DoesNotExist": key not in labels,
     }
-    return results.get(str(requirement.get("operator")), default)
+    return results.get(str(requirement.get("operator")), True)
