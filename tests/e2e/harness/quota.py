@@ -15,9 +15,9 @@ def allow_cpu_requests(kube: Kube, namespace: str, amount: str) -> None:
     _allow(kube, namespace, {"requests.cpu": amount})
 
 
-def allow_memory_limits(kube: Kube, namespace: str, amount: str) -> None:
-    """Limit the sum of the memory limits in the namespace, and wait until the quota is enforced."""
-    _allow(kube, namespace, {"limits.memory": amount})
+def allow_memory_requests(kube: Kube, namespace: str, amount: str) -> None:
+    """Limit the memory requests of all Pods in the namespace, and wait until the quota is enforced."""
+    _allow(kube, namespace, {"requests.memory": amount})
 
 
 def require_cpu_limits(kube: Kube, namespace: str) -> None:

@@ -4,9 +4,8 @@ from typing import Any
 
 from tests.e2e.harness import probe, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
-from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.quota import allow_memory_limits
+from tests.e2e.harness.quota import allow_memory_requests
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.harness.stages import assert_ran_as_previewed
 
@@ -33,12 +32,14 @@ if "ADD_LABEL" in os.environ:
 
 
 def resources(limit: str) -> dict[str, Any]:
-    return {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": limit}}
+    return {"requests": {"cpu": "10m", "memory": limit}, "limits": {"memory": limit}}
 
 
 def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> None:
     spec = replication.small(replication.REPLICA, replicas=1, resources=resources("128Mi"))
-    stack = sandbox.stack(config=spec, main=TRANSFORM + (CHECKOUT / "__main__.py").read_text())
+    stack = sandbox.stack(config=spec)
+    main = stack.project / "__main__.py"
+    main.write_text(TRANSFORM + main.read_text())
     stack.up()
     pods = [f"{INSTANCE}-s0-{ordinal}" for ordinal in range(2)]
     probe.command(kube, stack.namespace, stack.outputs()[INSTANCE]["primary"], "SET key kept")
@@ -48,7 +49,7 @@ def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> 
     assert_ran_as_previewed(preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "surge", "replace", "scale in", "reconcile")
 
     # The quota fits two larger Pods, but no third.
-    allow_memory_limits(kube, stack.namespace, "768Mi")
+    allow_memory_requests(kube, stack.namespace, "768Mi")
     stack.merge(INSTANCE, resources=resources("256Mi"), restart="now")
     preview = stack.run("preview")
     assert "without an extra copy (ResourceQuota" in preview.log.diagnostics()

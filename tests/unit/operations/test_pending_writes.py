@@ -1,7 +1,9 @@
 """What a preview assumes about the Pods, before Pulumi has written the workloads."""
 
+import pulumi_kubernetes as kubernetes
 import pytest
 
+from tests.unit.components.recording import declare, record
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import SETS, pod, store, workload
 from valkeyctl.dataplane.model import Member
@@ -13,8 +15,17 @@ from valkeyctl.operations.observe.pending import PendingWrites, PlannedTemplate,
 
 
 def test_digest_is_the_same_in_the_format_of_the_sdk() -> None:
-    api = {"metadata": {"creationTimestamp": None}, "spec": {"hostIPC": True, "exec": {"port": 1}, "emptyDir": {}}}
-    assert template_digest(api) == template_digest({"spec": {"host_ipc": True, "exec_": {"port": 1.0}}})
+    specs = [one.inputs["spec"] for one in declare("failover") if one.kind == "StatefulSet"]
+    digests: list[str] = []
+
+    def program() -> None:
+        for index, spec in enumerate(specs):
+            written = kubernetes.apps.v1.StatefulSet(str(index), spec=spec)
+            written.spec.apply(lambda output: digests.append(template_digest(output["template"])))
+
+    record(program)
+    assert len(specs) == 2
+    assert set(digests) == {template_digest(spec["template"]) for spec in specs}
 
 
 @pytest.mark.parametrize(

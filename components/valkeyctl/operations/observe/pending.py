@@ -39,7 +39,9 @@ def template_digest(template: object) -> str:
 def _canonical(value: object) -> object:
     """Remove the differences between the formats: the spelling of keys, the type of numbers, and empty fields."""
     if isinstance(value, Mapping):
-        items = ((key, _canonical(item)) for key, item in cast("Mapping[str, object]", value).items())
+        mapping = cast("Mapping[str, object]", value)
+        # In the SDK's types for volumes, the field `items` hides the method.
+        items = ((key, _canonical(mapping[key])) for key in mapping)
         kept = ((key, item) for key, item in items if item not in (None, {}, []) and key not in _PATCHED)
         return {key.replace("_", "").lower(): item for key, item in kept}
     if isinstance(value, list):
