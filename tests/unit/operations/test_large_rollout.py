@@ -28,6 +28,7 @@ from valkeyctl.dataplane.view import Absent, ReplicaLink, View
 from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.observe import volumes
 from valkeyctl.operations.plan.rollout_model import (
     ObservedInstance,
     ObservedShard,
@@ -36,7 +37,7 @@ from valkeyctl.operations.plan.rollout_model import (
     RolloutOptions,
     default_parallel_shards,
 )
-from valkeyctl.operations.steps.rollout import evict, volumes
+from valkeyctl.operations.steps.rollout import evict
 from valkeyctl.operations.steps.rollout.evict import PodReplacer
 from valkeyctl.operations.steps.rollout.execute import Rollout
 
