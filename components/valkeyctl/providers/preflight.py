@@ -72,13 +72,13 @@ class PreflightProvider(Provider):
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
         change = _change(olds, news, request)
-        findings = chain.check(change)
-        if findings is None:
+        results = chain.check(change)
+        if results is None:
             observed = {key: olds[key] for key in _OBSERVED_KEYS if key in olds}
         else:
-            observed = findings.inputs
-            request.run.has_downtime[change.new.owner] = findings.has_downtime
-            request.run.outdated_claims[change.new.owner] = findings.outdated_claims
+            observed = results.inputs
+            request.run.has_downtime[change.new.owner] = results.has_downtime
+            request.run.outdated_claims[change.new.owner] = results.outdated_claims
         inputs = {key: value for key, value in news.items() if key not in ("provider_id", "job_templates")}
         return {**inputs, "former_owners": list(change.new.former_owners), **observed}
 

@@ -96,7 +96,7 @@ SAFETY_CHECKS = (
 )
 
 
-class Findings(NamedTuple):
+class CheckResults(NamedTuple):
     """What the checks have observed: further inputs of `Preflight`, and the PVCs that it will mark as outdated."""
 
     inputs: Mapping[str, Any]
@@ -112,7 +112,7 @@ def run(phase: Phase, change: Change, rows: Sequence[Check] = (*IDENTITY_CHECKS,
 
 
 @reading_once()
-def check(change: Change) -> Findings | None:
+def check(change: Change) -> CheckResults | None:
     """Run the checks, and return what they observe, or None after a partial check. Read-only."""
     change = replace(change, is_planning=True)
     if change.new.unknown - {"provider_id", "job_templates"}:
@@ -128,7 +128,7 @@ def check(change: Change) -> Findings | None:
         "mutations": pod_templates.find_mutations(change),
         "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),
     }
-    return Findings(
+    return CheckResults(
         inputs={key: value for key, value in observed.items() if value},
         has_downtime=change.new.credentials_until_downtime is not None,
         outdated_claims=volumes.replaced_claims(change),
