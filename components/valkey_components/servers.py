@@ -134,7 +134,7 @@ class Servers(Generic[ArgsT_co]):
         return (
             can_grow
             and not args.replicas
-            and not (is_exposed or args.paused or args.allow_downtime or args.followed_source)
+            and not (is_exposed or args.paused or args.allow_downtime or args.follows_source)
         )
 
     @property

@@ -388,9 +388,14 @@ class InstanceSettings(ComponentSettings):
         return source if source is not None and source.follow else None
 
     @property
+    def follows_source(self) -> bool:
+        """Whether there is a `followed_source`. This is known even if `standby.source` is an Output."""
+        return self.is_standby or self.followed_source is not None
+
+    @property
     def bootstrap_job(self) -> Bootstrap | None:
         """`bootstrap`, if a Job copies the data. A followed source needs no Job."""
-        return self.bootstrap if self.followed_source is None else None
+        return None if self.follows_source else self.bootstrap
 
     def _problems(self) -> Iterator[Problem]:
         # The manifests would fail on these mistakes, so no unrelated unknown Output may postpone their rules.

@@ -48,7 +48,7 @@ def _common_problems(args: ReplicationSettings) -> Iterator[Problem]:
     if (args.min_replicas_to_write or 0) > args.replicas:
         reason = too_few_replicas_reason(args.replicas)
         yield Problem(("minReplicasToWrite",), args.min_replicas_to_write, reason)
-    if args.followed_source is not None:
+    if args.follows_source:
         role = "a standby" if args.is_standby else "an instance with bootstrap.source.follow"
         reason = f"requires a primary, which {role} lacks; set it once the instance accepts writes"
         values = {

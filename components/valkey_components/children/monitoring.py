@@ -88,7 +88,7 @@ def _rule_spec(servers: Servers[Args], namespace: str) -> dict[str, Any]:
         exporter=args.exporter.enabled,
         tls=args.tls is not None,
         is_cache=str(args.config.get("maxmemory-policy", "")).lower().startswith("allkeys-"),
-        has_source=args.followed_source is not None,
+        has_source=args.follows_source,
         has_backup=args.backup is not None,
         max_backup_age_s=args.backup.max_age_s if args.backup else None,
         max_drill_age_s=args.backup.max_drill_age_s if args.backup else None,

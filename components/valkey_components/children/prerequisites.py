@@ -28,6 +28,7 @@ from valkeyctl.providers import BackupDestination, UpgradeBackup
 from valkeyctl.providers.certificate import IssuedCertificate
 
 from ..args.backup import JobSettings, Pvc
+from ..args.bootstrap import SourceServer
 from ..args.networking import Tls
 from ..args.validation import Problem
 from ..manifests import admission, rbac
@@ -145,16 +146,19 @@ def _create_source_access(children: Children, servers: Servers[Args]) -> list[pu
     The objects are separate from the agents' own Role and NetworkPolicy because of the cutover. Pulumi would update
     those before it, whereas it deletes these only after it has succeeded (ADR 27).
     """
-    source = servers.args.followed_source
     networking = servers.args.networking
     instance = servers.instance
-    if source is None:
+    if not servers.args.follows_source:
         return []
+
+    def source() -> SourceServer:
+        return cast("SourceServer", servers.args.followed_source)
+
     name = f"{instance}-source"
-    rules = servers.derive(lambda: list(rbac.source_rules(source_config(source))))
+    rules = servers.derive(lambda: list(rbac.source_rules(source_config(source()))))
     resources = children.role(name, rules, account=agent_name(instance))
     if networking.policy.enabled and networking.policy.egress:
-        spec = servers.derive(lambda: source_policy_spec(instance, networking, source.port))
+        spec = servers.derive(lambda: source_policy_spec(instance, networking, source().port))
         resources.append(children.network_policy(name, spec))
     return resources
 
