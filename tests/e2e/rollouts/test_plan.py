@@ -1,5 +1,6 @@
 """The preview and the update agree on a rollout that a transform causes, and on one that a quota constrains."""
 
+import re
 from typing import Any
 
 from tests.e2e.harness import probe, replication
@@ -60,4 +61,4 @@ def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> 
 
     # This changes the StatefulSet, but replaces no Pod.
     stack.merge(INSTANCE, replicas=0)
-    assert "replace" not in stack.run("preview").log.diagnostics()
+    assert not re.search("stages:|may be replaced", stack.run("preview").log.diagnostics())

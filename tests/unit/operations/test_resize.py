@@ -379,3 +379,10 @@ def test_higher_limit_precedes_the_first_sync_of_a_rollout(world: World) -> None
     execute.Resizer(desired, world.discovery, Mock(ConnectionPool), world, world).run(resize)
     assert world.limits_mib(PRIMARY) == (512, 256), "`maxmemory` stays, so the added memory is free for the fork"
     assert observe(world, 512)[0] == rollout
+
+
+def test_limit_that_admission_has_lowered_is_not_raised_for_a_rollout(world: World) -> None:
+    for manifest in map(world.manifest, MEMBERS):
+        manifest["metadata"]["annotations"][REVISION_ANNOTATION] = "other+256"
+        server_status(manifest)["resources"] = {"limits": {"memory": "128Mi"}}
+    assert "resize" not in observe(world, 256)[0]

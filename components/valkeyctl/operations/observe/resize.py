@@ -123,7 +123,9 @@ def plan_headroom(
     for resize in _resizes_of(discovery, outdated, revision, size):
         pod = resize.pod
         limit = memory_limit_of(resize.size)
-        grows = limit is not None and is_lower(limits_of(resize.manifest).actual, limit)
+        current = limits_of(resize.manifest)
+        # A Pod that is only smaller than its own template was resized on admission, and would be again.
+        grows = limit is not None and is_lower(current.actual, limit) and is_lower(current.spec, limit)
         if not grows or pod.workload_kind is WorkloadKind.DEPLOYMENT or _needs_restart(resize.manifest):
             continue
         memory = {kind: {"memory": amounts["memory"]} for kind, amounts in resize.size.items()}
