@@ -7,15 +7,17 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from itertools import pairwise
 from unittest.mock import Mock
 
 import pytest
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.unit.agent.fakes import eventually
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.readiness.probes import DRAINED_S, Readiness
-from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.server.monitor import REPLY_TIMEOUT_S, ServerPoller
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.copies import Copy
@@ -37,6 +39,7 @@ class Harness:
     def __init__(self) -> None:
         self.reply = poll_reply(PRIMARY)
         self.auth_reply = b"+OK\r\n"
+        self.is_slow = False
         self.server = Scripted(self._answer)
         self.log = io.StringIO()
         self.stopping = threading.Event()
@@ -46,6 +49,8 @@ class Harness:
         self.thread = threading.Thread(target=self.poller.run, args=(Worker(self.stopping),))
 
     def _answer(self, request: bytes) -> bytes:
+        if self.is_slow:
+            time.sleep(1.2 * REPLY_TIMEOUT_S)
         return self.auth_reply if b"AUTH" in request or b"NO-EVICT" in request else self.reply
 
     def until(self, condition: Callable[[ServerState], bool], within_s: float = TIMEOUT_S) -> ServerState:
@@ -106,6 +111,13 @@ def test_rejected_password_is_reported(harness: Harness) -> None:
     harness.server.hang_up()
     state = harness.until(lambda state: state.phase is ServerPhase.REJECTING)
     assert state.not_ready_reason == "the server is rejecting commands: WRONGPASS no such user"
+
+
+def test_late_reply_counts(harness: Harness) -> None:
+    harness.until(lambda state: state.serving)
+    harness.is_slow = True
+    harness.poller.request_poll()
+    eventually(lambda: (ServerPhase.UNRESPONSIVE, ServerPhase.SERVING) in pairwise(one.phase for one in harness.seen))
 
 
 def test_silent_server_is_unresponsive(harness: Harness) -> None:

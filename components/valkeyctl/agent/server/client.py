@@ -100,8 +100,12 @@ class ServerConnection:
         Raises TimeoutError or ConnectionResetError, in which case the commands may have run, and MalformedReplyError.
         """
         self.send(*commands)
+        return self.receive(len(commands))
+
+    def receive(self, count: int) -> list[Reply]:
+        """Read the replies to `count` commands that were sent with `send`. Raises as `execute`."""
         with self._closing_on_error():
-            return [cast("Reply", self._connection.read_response(disconnect_on_error=False)) for _ in commands]
+            return [cast("Reply", self._connection.read_response(disconnect_on_error=False)) for _ in range(count)]
 
     def send(self, *commands: Command) -> None:
         """Send commands without reading a reply. Raises TimeoutError or ConnectionResetError."""

@@ -34,7 +34,7 @@ FAST_POLL_S = 0.1
 FAST_POLL_WINDOW_S = 30.0
 """Seconds after the last state change for which the fast poll interval applies."""
 REPLY_TIMEOUT_S = 1.0
-"""Seconds without a reply after which the server counts as SILENT."""
+"""Seconds without a reply after which the server counts as unresponsive, until the reply arrives."""
 LARGE_TABLE_BYTES = 64 << 10  # Bytes. Larger node tables are polled less often, to keep the cost constant.
 
 
@@ -153,7 +153,7 @@ class ServerPoller:
                 continue
             try:
                 while worker.keep_running():
-                    self._poll(link)
+                    self._poll(link, worker)
                     if self._wait_for_next_poll(link):
                         break
             except (OSError, MalformedReplyError) as error:
@@ -178,9 +178,15 @@ class ServerPoller:
             self._publish_phase(ServerPhase.DOWN)
         # Any other error ends only the connection. Reconnecting shows whether the server has exited.
 
-    def _poll(self, link: ServerConnection) -> None:
+    def _poll(self, link: ServerConnection, worker: Worker) -> None:
         began_at = time.monotonic()
-        replies = link.execute(*self._query.commands)
+        link.send(*self._query.commands)
+        # A late reply counts. A server that is merely slow would time out every new connection too, and lose its Lease.
+        while not select.select([link], [], [], REPLY_TIMEOUT_S)[0]:
+            self._handle_error(TimeoutError())
+            if not worker.keep_running():
+                return
+        replies = link.receive(len(self._query.commands))
         errors = [reply for reply in replies if isinstance(reply, RawErrorReply)]
         if errors:
             phases = {"LOADING": ServerPhase.LOADING, "BUSY": ServerPhase.UNRESPONSIVE}
