@@ -130,6 +130,7 @@ class Monitored:
         objectively_down: Whether the primary is flagged `o_down`.
         linked: Whether the connections to the primary are open. They may be new and about to be rejected.
         ping_age_ms: Milliseconds since the last valid reply to `PING`, which is sent every second.
+        unanswered_ms: Milliseconds since the oldest `PING` without such a reply was sent, or 0 if there is none.
         failing_over: Whether this Sentinel is leading a failover.
         failover_state: The `failover-state` of that failover, or "".
         run_id: The run ID from the primary's last `INFO` reply; "" before the first.
@@ -145,6 +146,7 @@ class Monitored:
     objectively_down: bool = False
     linked: bool = True
     ping_age_ms: int = 0
+    unanswered_ms: int = 0
     failing_over: bool = False
     failover_state: str = ""
     run_id: str = ""

@@ -78,6 +78,7 @@ def _monitored(entry: _Entry, replicas: Sequence[_Entry]) -> Monitored:
         objectively_down="o_down" in entry.flags,
         linked=entry.linked,
         ping_age_ms=entry.number("last-ok-ping-reply"),
+        unanswered_ms=entry.number("last-ping-sent"),
         failing_over="failover_in_progress" in entry.flags,
         failover_state=state,
         run_id=named.fields["runid"],

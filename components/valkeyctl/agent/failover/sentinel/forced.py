@@ -7,11 +7,13 @@ old, so it is sent only once the Sentinel has read the final offsets.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
+from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
 from valkeyctl.agent.failover.sentinel.rules import StartupState, members_ahead
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.dataplane.sentinel.model import DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS
@@ -28,18 +30,27 @@ POLL_S = 0.04
 SET_INFO_PERIOD = ("SENTINEL", "DEBUG", "INFO-PERIOD")
 
 
-def may_force(state: StartupState) -> bool:
-    """Return whether the exited primary may need to be replaced, and no peer reports an obstacle. Pure."""
+def needs_replacement(state: StartupState) -> bool:
+    """Return whether the exited server may be the primary, and a replica may have more than it would load. Pure."""
     me = state.me
+    may_be_primary = state.reported_primary == me.member or not state.quorum.has_majority
+    may_be_behind = bool(members_ahead(state)) or not _all_responded(state)
+    return me.held and me.data.kind is not DataKind.COMPLETE_AOF and may_be_primary and may_be_behind
+
+
+def obstacle(state: StartupState) -> str:
+    """Return why the failover must be left to the Sentinels, or "". A missing reply is no obstacle yet. Pure."""
     quorum = state.quorum
-    needs_replacement = me.held and me.data.kind is not DataKind.COMPLETE_AOF and state.reported_primary == me.member
-    sentinels_are_idle = quorum.has_majority and not quorum.failing_over
-    has_head_start = quorum.silent_s + HEAD_START_S <= state.down_after_s
-    if not (needs_replacement and sentinels_are_idle and has_head_start):
-        return False
-    if not all(peer.candidate and peer.upstream == me.member and not peer.stopping for peer in state.peers.values()):
-        return False
-    return bool(members_ahead(state)) or not _all_responded(state)
+    if quorum.failing_over:
+        return "a Sentinel has started one"
+    # A Sentinel counts from its first unanswered `PING`, which it sends up to a second after the last reply.
+    missed_s = max((view.unanswered_ms or view.ping_age_ms for view in quorum.monitoring.values()), default=0) / 1000
+    if missed_s + HEAD_START_S > state.down_after_s:
+        return f"the Sentinels have missed the primary for {missed_s:.1f}s, and may start an election first"
+    for peer in state.peers.values():
+        if not peer.candidate or peer.upstream != state.me.member or peer.stopping:
+            return f"{peer.member} is not an eligible replica of this member"
+    return ""
 
 
 def selects_newest(state: StartupState, leader: Address, member_at: Callable[[str], Member | None]) -> bool:
@@ -47,6 +58,8 @@ def selects_newest(state: StartupState, leader: Address, member_at: Callable[[st
 
     An offset is final once the link is down, because the replica has then read all that the primary sent.
     """
+    if not state.quorum.has_majority or leader not in state.quorum.monitoring:
+        return False
     peers = state.peers.values()
     actual = {peer.member: peer.history.offset for peer in peers}
     # It selects by offset among the connected replicas that have the best priority.
@@ -72,29 +85,43 @@ def force_failover(sentinels: SentinelSet, member_at: Callable[[str], Member | N
     The server must not start meanwhile. An interrupted attempt leaves at most a shorter `INFO` interval, which the
     next reconcile restores.
     """
-    state = sentinels.observe()
-    if not may_force(state):
+    # On a saturated node, an observation takes half a second. So the Sentinel starts to read before the first one.
+    connected = _connect_to_leader(sentinels, sentinels.quorum) or _connect_to_leader(sentinels, sentinels.query())
+    if connected is None:
+        log.info("sentinels", "not requesting a failover: no Sentinel that monitors this instance responds")
         return
-    leader = next(at for at, view in state.quorum.monitoring.items() if view.config_epoch == state.quorum.epoch)
+    leader, link = connected
     try:
-        with sentinels.connect(leader) as link:
+        with link:
             link.execute((*SET_INFO_PERIOD, FAST_INFO_PERIOD_MS))
-            if _await_final_offsets(sentinels, leader, member_at):
+            if why := _await_final_offsets(sentinels, leader, member_at):
+                log.info("sentinels", f"not requesting a failover: {why}")
+            else:
                 reply = link.execute(("SENTINEL", "FAILOVER", sentinels.name))[0]
                 result = f"rejected: {reply.text}" if isinstance(reply, RawErrorReply) else "accepted"
                 log.info("sentinels", f"the primary exited: SENTINEL FAILOVER on {leader} was {result}")
-            else:
-                log.info("sentinels", f"not requesting a failover: Sentinel {leader} may not select the newest replica")
             link.execute((*SET_INFO_PERIOD, DEFAULT_INFO_PERIOD_MS))
     except (OSError, MalformedReplyError) as error:
         log.warning("sentinels", f"cannot request a failover from Sentinel {leader}: {error}")
 
 
-def _await_final_offsets(sentinels: SentinelSet, leader: Address, member_at: Callable[[str], Member | None]) -> bool:
+def _connect_to_leader(sentinels: SentinelSet, quorum: SentinelQuorum) -> tuple[Address, ServerConnection] | None:
+    """Connect to a Sentinel with the newest configuration in `quorum`, or return None if none responds."""
+    for at, view in quorum.monitoring.items():
+        if view.config_epoch == quorum.epoch:
+            with suppress(OSError, MalformedReplyError):
+                return at, sentinels.connect(at)
+    return None
+
+
+def _await_final_offsets(sentinels: SentinelSet, leader: Address, member_at: Callable[[str], Member | None]) -> str:
+    """Return "" as soon as `leader` would select the newest replica, or else why no failover may be forced."""
     for _ in Poll("the Sentinel to read the final offsets", OFFSETS_TIMEOUT_S, POLL_S):
         state = sentinels.observe()
-        if not may_force(state):
-            break
-        if leader in state.quorum.monitoring and selects_newest(state, leader, member_at):
-            return True
-    return False
+        if not needs_replacement(state):
+            return "the server needs no replacement"
+        if why := obstacle(state):
+            return why
+        if selects_newest(state, leader, member_at):
+            return ""
+    return f"Sentinel {leader} may not select the newest replica"

@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.agent.replication_statuses import COMPLETE_AOF, ME, SECOND, THIRD, down, replica
 from tests.unit.agent.sentinel_replies import quorum_from, reply
-from valkeyctl.agent.failover.sentinel.forced import may_force, selects_newest
+from valkeyctl.agent.failover.sentinel.forced import needs_replacement, obstacle, selects_newest
 from valkeyctl.agent.failover.sentinel.rules import StartupState
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import SentinelReply
@@ -22,7 +22,8 @@ PEERS = {SECOND: replica(SECOND, offset=900), THIRD: replica(THIRD, offset=1000)
 def is_forced(leader: SentinelReply = LEADER, **changes: Any) -> bool:
     state = StartupState(down(), PEERS, quorum_from(leader, LEADER), ME, (ME, SECOND, THIRD))
     state = replace(state, **changes)
-    return may_force(state) and selects_newest(state, Address("s0"), {"second": SECOND, "third": THIRD}.get)
+    may_force = needs_replacement(state) and not obstacle(state)
+    return may_force and selects_newest(state, Address("s0"), {"second": SECOND, "third": THIRD}.get)
 
 
 def with_newest(**changes: Any) -> SentinelReply:
@@ -48,7 +49,12 @@ OBSTACLES: dict[str, dict[str, Any]] = {
 }
 
 
-@pytest.mark.parametrize("obstacle", OBSTACLES)
-def test_failover_is_forced_unless(obstacle: str) -> None:
+@pytest.mark.parametrize("case", OBSTACLES)
+def test_failover_is_forced_unless(case: str) -> None:
     assert is_forced()
-    assert not is_forced(**OBSTACLES[obstacle])
+    assert not is_forced(**OBSTACLES[case])
+
+
+def test_time_until_an_election_counts_from_the_first_unanswered_ping() -> None:
+    assert is_forced(reply("me", 1, OFFSETS, ping_age_ms=3000, unanswered_ms=2100))
+    assert not is_forced(reply("me", 1, OFFSETS, ping_age_ms=3000, unanswered_ms=2600))
