@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Mapping
+from dataclasses import dataclass
 from pathlib import Path
 
 from valkeyctl.agent.env import Environment
@@ -30,17 +31,27 @@ def write_hosts(environment: Environment, addresses: Mapping[str, str] | None) -
             file.write(padded)
 
 
+@dataclass(frozen=True)
+class Location:
+    """The Kubernetes node of a Pod, and that node's zone or ""."""
+
+    node: str
+    zone: str = ""
+
+
 class DnsCache:
     """A thread-safe cache of the last resolved IP address of each host. A failed lookup keeps the cached address.
 
     Attributes:
         published: The address of each Pod's host name according to the API server. It takes precedence over DNS,
             whose answers can be 30 s old.
+        locations: Where each of those Pods ran when the API server last responded.
     """
 
     def __init__(self, domain: str = "", ip_family: str = "IPv4") -> None:
         """Create an empty cache. The hosts of `domain` resolve only in `ip_family`, and all others in either family."""
         self.published: Mapping[str, str] = {}
+        self.locations: Mapping[str, Location] = {}
         self._domain = domain
         self._family = socket.AF_INET6 if ip_family == "IPv6" else socket.AF_INET
         self._resolved: dict[str, str] = {}

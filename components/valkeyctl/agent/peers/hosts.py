@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.peers.dns import DnsCache, write_hosts
+from valkeyctl.agent.peers.dns import DnsCache, Location, write_hosts
 from valkeyctl.agent.server.client import MalformedReplyError, connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
@@ -32,20 +32,20 @@ API_TIMEOUT_S = 5.0
 SENTINEL_TIMEOUT_S = 1.0
 
 
-def pod_addresses(slices: Iterable[Object], domains: Mapping[str, str]) -> dict[str, str]:
-    """Return the IP address of each host name in the EndpointSlices of headless Services. Pure.
+def pod_endpoints(slices: Iterable[Object], domains: Mapping[str, str]) -> dict[str, Object]:
+    """Return the endpoint of each host name in the EndpointSlices of headless Services. Pure.
 
     `domains` maps a Service to its DNS name.
     """
-    addresses: dict[str, str] = {}
+    endpoints: dict[str, Object] = {}
     for endpoint_slice in slices:
         domain = domains.get(endpoint_slice["metadata"]["labels"][SERVICE_LABEL])
         if not domain:
             continue
         for endpoint in endpoint_slice.get("endpoints") or ():
             if hostname := endpoint.get("hostname"):
-                addresses[f"{hostname}.{domain}"] = endpoint["addresses"][0]
-    return addresses
+                endpoints[f"{hostname}.{domain}"] = endpoint
+    return endpoints
 
 
 class HostSync:
@@ -107,7 +107,13 @@ class HostSync:
                 self._start_watch()
             self._read_at = now
         slices = [one for one in slices if one["addressType"] == self._env.ip_family]
-        addresses = pod_addresses(slices, self._domains)
+        endpoints = pod_endpoints(slices, self._domains)
+        addresses = {host: endpoint["addresses"][0] for host, endpoint in endpoints.items()}
+        if endpoints:
+            self._dns.locations = {
+                host: Location(endpoint.get("nodeName", ""), endpoint.get("zone", ""))
+                for host, endpoint in endpoints.items()
+            }
         if not addresses.items() <= self._dns.published.items():
             self._added_at = now
             self._uninformed = [host for host in addresses if host.partition(".")[2] != self._env.domain]

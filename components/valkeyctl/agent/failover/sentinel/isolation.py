@@ -2,6 +2,7 @@
 
 A failover needs enough Sentinels and a replica. A primary that still reaches the Sentinels, or all other members,
 would learn of one. A primary that reaches neither demotes itself, and `SentinelMode` assigns its role afterward.
+Where the loss of one node or zone can have that effect, the API server decides instead (`tiebreak`).
 """
 
 from __future__ import annotations
@@ -10,6 +11,12 @@ from collections.abc import Collection
 from contextlib import closing
 
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
+from valkeyctl.agent.failover.sentinel.tiebreak import (
+    API_TIMEOUT_S,
+    PromotionBlock,
+    uses_tiebreaker,
+    votes_for_failover,
+)
 from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember, PodEvents
 from valkeyctl.agent.member_status import PeerStatuses
@@ -23,8 +30,10 @@ from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.clients import demote
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
-from valkeyctl.dataplane.sentinel.model import majority
 from valkeyctl.dataplane.wait import CLOCK, Clock
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.endpointslices import pods_in, slice_path
+from valkeyctl.kube.labels import primary_service_name
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
 ACK_OVERDUE_S = 2.0
@@ -33,6 +42,8 @@ MIN_ISOLATION_S = 3.0
 """Minimum seconds for which every query must fail, so that a busy machine does not count as a partition."""
 REPLY_MAX_AGE_S = 1.0
 """Seconds for which the replies to another thread's query to the Sentinels are reused."""
+TIMED_OUT_REPLY_MAX_AGE_S = 2.5
+"""The same once the server is isolated. Each query then lasts until its timeout, which would delay the demotion."""
 MAX_LINK_DOWN_PERIODS = 10
 """Sentinel promotes no replica whose link was already down for this many times `down-after-milliseconds`."""
 SOURCE = "sentinels"
@@ -40,8 +51,7 @@ SOURCE = "sentinels"
 
 def can_fail_over_unseen(sentinels: SentinelConfig, responding: int) -> bool:
     """Return whether the Sentinels that do not respond are enough for a failover. Pure."""
-    size = len(sentinels.addresses)
-    return size - responding >= max(sentinels.quorum, majority(size))
+    return len(sentinels.addresses) - responding >= votes_for_failover(sentinels)
 
 
 def has_possible_successor(missing: Collection[Member], statuses: PeerStatuses) -> bool:
@@ -55,7 +65,7 @@ def isolation_limit_s(sentinels: SentinelConfig) -> float:
 
 
 class IsolationFence:
-    """The loop that demotes an isolated primary. It sends no request while all replicas acknowledge."""
+    """The loop that demotes an isolated primary, or blocks an isolated replica. Idle while replication works."""
 
     def __init__(
         self, local: LocalMember, group: ReplicationGroup, sentinels: SentinelSet, clock: Clock = CLOCK
@@ -65,13 +75,16 @@ class IsolationFence:
         self._sentinels = sentinels
         self._clock = clock
         self._isolated_since: float | None = None
+        self._without_api_since: float | None = None
         self._syncing_since: dict[Member, float] = {}
+        self.promotion_block = PromotionBlock(local, group, sentinels, clock)
 
     def run(self, worker: Worker) -> None:
         """Call `check` with each poll of the local server until the agent stops."""
         state = self._local.monitor.state
         while worker.keep_running():
             state = self._local.monitor.wait(after=state.number, timeout_s=POLL_WAIT_S)
+            self.promotion_block.check(state)
             self.check(state)
 
     def check(self, state: ServerState) -> None:
@@ -83,10 +96,29 @@ class IsolationFence:
         spec = self._sentinels.spec
         if spec is None or not self._is_isolated(state, spec):
             self._isolated_since = None
-        elif self._isolated_since is None:
+            self._without_api_since = None
+            return
+        if self._isolated_since is None:
             self._isolated_since = began_at
-        elif began_at - self._isolated_since >= isolation_limit_s(spec):
-            self._demote()
+        reason = self._reason_to_demote(spec, began_at)
+        if reason and began_at - self._isolated_since >= isolation_limit_s(spec):
+            self._demote(reason)
+
+    def _reason_to_demote(self, spec: SentinelConfig, now: float) -> str:
+        """Return why the isolated server must stop accepting writes, or "" if the tiebreaker lets it continue."""
+        if not uses_tiebreaker(spec, self._group.dns.locations):
+            return "they may promote a replica"
+        env = self._local.environment
+        path = slice_path(env.namespace, primary_service_name(env.instance))
+        try:
+            selected = pods_in(self._local.api().with_timeout(API_TIMEOUT_S).find(path) or {})
+        except KubeError:
+            if self._without_api_since is None:
+                self._without_api_since = now
+            return "so is the API server" if now - self._without_api_since >= isolation_limit_s(spec) else ""
+        self._without_api_since = None
+        has_successor = bool(selected) and env.pod not in selected
+        return f"the primary Service selects {selected[0]}" if has_successor else ""
 
     def _record_full_syncs(self, state: ServerState) -> None:
         """Record since when each replica has needed a full sync, through all of its failed attempts."""
@@ -113,7 +145,8 @@ class IsolationFence:
         is_other_set = set(spec.addresses).isdisjoint(self._local.environment.sentinels)
         if not missing or is_other_set:
             return False
-        quorum = self._sentinels.queried_since(self._clock.now() - REPLY_MAX_AGE_S)
+        max_age_s = REPLY_MAX_AGE_S if self._isolated_since is None else TIMED_OUT_REPLY_MAX_AGE_S
+        quorum = self._sentinels.queried_since(self._clock.now() - max_age_s)
         if not can_fail_over_unseen(spec, len(quorum.replies)):
             return False
         return has_possible_successor(missing, self._group.peers.query(missing, PEER_TIMEOUT_S))
@@ -129,7 +162,7 @@ class IsolationFence:
             return set()
         return set(desired.others) - in_sync_replicas(state, desired.member_at, max_lag_s=ACK_OVERDUE_S).keys()
 
-    def _demote(self) -> None:
+    def _demote(self, reason: str) -> None:
         monitor = self._local.monitor
         missing = self._missing_replicas(monitor.refresh(POLL_TIMEOUT_S))  # The queries may have taken seconds.
         if not missing:
@@ -141,6 +174,6 @@ class IsolationFence:
             self._local.log.warning(SOURCE, f"cannot demote the isolated server: {error.problem}")
             return
         monitor.request_poll()
-        names = " or ".join(map(str, sorted(missing)))
-        line = f"demoted self: most Sentinels are unreachable, and may promote {names}"
+        names = ", ".join(map(str, sorted(missing)))
+        line = f"demoted self: {names} and most Sentinels are unreachable, and {reason}"
         PodEvents(self._local, SOURCE).warn("PrimaryIsolated", line)

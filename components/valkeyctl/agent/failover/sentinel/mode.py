@@ -61,6 +61,7 @@ class SentinelMode(FailoverMode):
         self._env = local.environment
         self._desired = group.desired
         self.sentinels = SentinelSet(local, reporter, group)
+        self._isolation = IsolationFence(local, group, self.sentinels)
         self._failovers = StuckFailovers(self.sentinels.connect, local.log)
         self._polled_at = float("-inf")
         """When the failover thread's last query to the Sentinels finished."""
@@ -178,7 +179,7 @@ class SentinelMode(FailoverMode):
     def start(self, threads: Threads) -> None:
         """Start the threads that follow the Sentinels, fence an isolated primary, and maintain the Sentinels' user."""
         threads.start("failover", 30.0, self._run)
-        threads.start("isolation", 30.0, IsolationFence(self._local, self._group, self.sentinels).run)
+        threads.start("isolation", 30.0, self._isolation.run)
         threads.start("sentinel-user", 30.0, SentinelUserSync(self._local, self.sentinels).run)
 
     def _run(self, worker: Worker) -> None:
@@ -345,7 +346,8 @@ class SentinelMode(FailoverMode):
 
     def _allow_promotion(self, why: str) -> None:
         """Restore the default `replica-priority`, so that the Sentinels may promote the local replica."""
-        self._send(f"allowing promotion: {why}", ("CONFIG", "SET", PRIORITY, DEFAULT_PRIORITY))
+        if not self._isolation.promotion_block.is_active:
+            self._send(f"allowing promotion: {why}", ("CONFIG", "SET", PRIORITY, DEFAULT_PRIORITY))
 
     def _demote_if_replaced(self, quorum: SentinelQuorum) -> None:
         """Demote the local primary if the Sentinels have promoted another member.

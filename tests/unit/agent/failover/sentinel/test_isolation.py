@@ -1,9 +1,9 @@
-"""Which losses of contact make a primary demote itself, and how soon."""
+"""Which losses of contact make a primary demote itself or a replica block its promotion, and how soon."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from unittest.mock import Mock, patch
+from dataclasses import dataclass, field, replace
+from unittest.mock import MagicMock, Mock, patch
 
 import pytest
 
@@ -13,10 +13,15 @@ from tests.unit.agent.sentinel_replies import quorum_from, reply
 from valkeyctl.agent.failover.sentinel import isolation
 from valkeyctl.agent.failover.sentinel.isolation import IsolationFence
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses, ProcessState
+from valkeyctl.agent.peers.dns import Location
 from valkeyctl.agent.server.state import ServerPhase
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.kube.api.errors import ApiUnreachableError
+from valkeyctl.kube.api.objects import Object
 
 MEMBERS = {"second": SECOND, "third": THIRD}
+#: The node of each Sentinel. Its letter is the zone.
+SPREAD, TWO_NODES = "a1 a2 a3 a4", "a1 a2 a2"
 
 
 @dataclass
@@ -33,19 +38,50 @@ class Partition:
     in_prestop: bool = False
     pod_sentinels: tuple[int, ...] = (0, 1, 2)
     third_syncs: range = range(0)
+    nodes: str = SPREAD
+    without_api: range = range(0)
+    service_moves_at: int = 60
+    primary_is_ready: bool = False
 
-    def seconds_until_demotion(self) -> int | None:
-        """Check once per simulated second, for a minute."""
-        local = fake_local(connect=None, in_prestop=Mock(is_set=lambda: self.in_prestop))
-        local.environment = Mock(sentinels=self.pod_sentinels)
+    def _fence(self) -> tuple[IsolationFence, Mock, Mock, Mock]:
+        clock, api = Mock(), Mock()
+        api.with_timeout.return_value.find = lambda path: self._read(path, clock.now())
+        local = fake_local(connect=MagicMock(), in_prestop=Mock(is_set=lambda: self.in_prestop), api=lambda: api)
+        known = [Address(str(number)) for number in self.pod_sentinels]
+        local.environment = Mock(sentinels=known, pod="me", namespace="n", instance="t")
         desired = Mock(
             current=Mock(formed=self.formed), has_source=False, others=(SECOND, THIRD), member_at=MEMBERS.get
         )
-        spec = Mock(addresses=range(self.sentinels), quorum=self.quorum, down_after_ms=self.down_after_ms)
-        sentinels = Mock(spec=["spec", "queried_since"])
-        sentinels.spec = spec
-        clock = Mock()
-        fence = IsolationFence(local, Mock(desired=desired, peers=FakePeers(lambda: self.agents)), sentinels, clock)
+        addresses = [Address(str(number)) for number in range(self.sentinels)]
+        sentinels = Mock(reported_primary=lambda _quorum: SECOND)
+        sentinels.spec = Mock(addresses=addresses, quorum=self.quorum, down_after_ms=self.down_after_ms)
+        group = Mock(desired=desired, peers=FakePeers(lambda: self.agents))
+        group.dns.locations = {str(number): Location(node, node[0]) for number, node in enumerate(self.nodes.split())}
+        return IsolationFence(local, group, sentinels, clock), local, sentinels, clock
+
+    def _read(self, path: str, second: int) -> Object:
+        if second in self.without_api:
+            raise ApiUnreachableError("timed out")
+        if "/pods/" in path:
+            return {"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": str(self.primary_is_ready)}]}}
+        return {"endpoints": [{"targetRef": {"name": "me" if second < self.service_moves_at else "second"}}]}
+
+    def blocked_seconds(self) -> list[int]:
+        """Return when a replica blocks its promotion, if it receives no data from `SECOND` for the first 50 s."""
+        fence, local, _, clock = self._fence()
+        blocked: list[int] = []
+        for second in range(52):
+            clock.now.return_value = second
+            link = f"master_link_status:up\nmaster_sync_in_progress:0\nmaster_last_io_seconds_ago:{second % 50}"
+            state = local.monitor.set_phase(ServerPhase.SERVING, info=f"role:slave\n{link}".encode())
+            fence.promotion_block.check(state)
+            if fence.promotion_block.is_active:
+                blocked.append(second)
+        return blocked
+
+    def seconds_until_demotion(self) -> int | None:
+        """Check once per simulated second, for a minute."""
+        fence, local, sentinels, clock = self._fence()
         with patch.object(isolation, "demote") as demote, patch.object(isolation, "PodEvents"):
             for second in range(60):
                 clock.now.return_value = second
@@ -83,6 +119,13 @@ CASES = {
     "the same, and the other is lost": (Partition(responding=LOST_AT_52_S, third_syncs=range(60)), 55),
     "a recent full sync": (Partition(("second",), responding=LOST_AT_52_S, third_syncs=range(20, 60)), 55),
     "a completed full sync": (Partition(("second",), responding=LOST_AT_52_S, third_syncs=range(51)), 55),
+    "the other node is lost": (Partition(nodes=TWO_NODES), None),
+    "the other zone is lost": (Partition(nodes="a1 b1 b2"), None),
+    "a Sentinel is being replaced": (Partition(nodes="a1 a2"), None),
+    "the other node has a successor": (Partition(nodes=TWO_NODES, service_moves_at=8), 8),
+    "the other node and the API server": (Partition(nodes=TWO_NODES, without_api=range(60)), 5),
+    "the other node and a few requests": (Partition(nodes=TWO_NODES, without_api=range(20, 23)), None),
+    "no time to block a promotion": (Partition(nodes=TWO_NODES, down_after_ms=2000), 5),
     "a new instance": (Partition(formed=False), None),
     "the hook waits for a new replica": (Partition(in_prestop=True), None),
 }
@@ -92,3 +135,22 @@ CASES = {
 def test_primary_is_demoted_only_if_it_could_miss_a_failover(case: str) -> None:
     partition, expected_s = CASES[case]
     assert partition.seconds_until_demotion() == expected_s
+
+
+ISOLATED = Partition(nodes=TWO_NODES, without_api=range(60))
+REPLICA_CASES = {
+    "its node is isolated": (ISOLATED, range(2, 50)),
+    "the API server returns first": (replace(ISOLATED, without_api=range(40), primary_is_ready=True), range(2, 50)),
+    "the primary was lost in an API outage": (replace(ISOLATED, without_api=range(40)), range(2, 40)),
+    "the server crashed in an API outage": (replace(ISOLATED, agents={SECOND: MemberStatus(SECOND)}), ()),
+    "an idle primary in an API outage": (replace(ISOLATED, agents={SECOND: MemberStatus(SECOND, ProcessState.UP)}), ()),
+    "spread Sentinels need no API server": (replace(ISOLATED, nodes=SPREAD), ()),
+    "the primary's node is lost": (Partition(nodes=TWO_NODES), ()),
+    "a Pod network partition without a failover": (Partition(nodes=TWO_NODES, primary_is_ready=True), range(32, 50)),
+}
+
+
+@pytest.mark.parametrize("case", REPLICA_CASES)
+def test_replica_blocks_its_promotion_only_if_the_primary_may_be_serving(case: str) -> None:
+    partition, expected = REPLICA_CASES[case]
+    assert partition.blocked_seconds() == list(expected)

@@ -1,0 +1,119 @@
+"""The API server as the tiebreaker, where one Kubernetes node or zone has enough Sentinels for a failover (ADR 0016).
+
+A primary that loses such a node keeps serving while the primary Service selects it. The node may only be cut off, and
+a replica that its Sentinels promoted would erase all of those writes when it returns. So a replica that reaches
+neither the primary nor the API server blocks its own promotion.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Mapping
+
+from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
+from valkeyctl.agent.peers.dns import Location
+from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.server.client import MalformedReplyError
+from valkeyctl.agent.server.state import ServerState
+from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.sentinel.model import majority
+from valkeyctl.dataplane.wait import Clock
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.pods.discovery import is_ready
+from valkeyctl.kube.records.desired_state import SentinelConfig
+
+API_TIMEOUT_S = 1.0
+LINK_IDLE_S = 2
+"""Seconds without data after which a replica may be cut off. Each Sentinel's hello is replicated that often."""
+MIN_DOWN_AFTER_MS = 5000
+"""The shortest `down-after-milliseconds` within which a replica can detect its isolation and block its promotion."""
+MAX_MISSED_S = 30.0
+"""Seconds of writes that a replica may lack and still replace a Ready primary. A failover takes less."""
+SOURCE = "sentinels"
+
+
+def votes_for_failover(sentinels: SentinelConfig) -> int:
+    """Return the number of Sentinels that a failover needs. Pure."""
+    return max(sentinels.quorum, majority(len(sentinels.addresses)))
+
+
+def uses_tiebreaker(sentinels: SentinelConfig, locations: Mapping[str, Location]) -> bool:
+    """Return whether one node or zone may have enough Sentinels for a failover, and replicas can block it. Pure.
+
+    `locations` has the Sentinels and the members by host name. A Sentinel without an entry may be anywhere.
+    """
+    if sentinels.down_after_ms < MIN_DOWN_AFTER_MS:
+        return False
+    known = [locations[address.host] for address in sentinels.addresses if address.host in locations]
+    counts = list(Counter(location.node for location in known).values())
+    spans_zones = len({location.zone for location in locations.values() if location.zone}) > 1
+    if spans_zones:
+        counts += Counter(location.zone for location in known).values()
+    unknown = len(sentinels.addresses) - len(known)
+    return max(counts, default=0) + unknown >= votes_for_failover(sentinels)
+
+
+class PromotionBlock:
+    """The part that sets `replica-priority 0` while the primary may be serving without the local replica.
+
+    Attributes:
+        is_active: Whether the priority must stay 0. `SentinelMode` restores it afterward. Any thread may read this.
+    """
+
+    def __init__(self, local: LocalMember, group: ReplicationGroup, sentinels: SentinelSet, clock: Clock) -> None:
+        self._local = local
+        self._group = group
+        self._sentinels = sentinels
+        self._clock = clock
+        self._received_at = -math.inf
+        self.is_active = False
+
+    def check(self, state: ServerState) -> None:
+        """Process a poll of the local server. Sends no request while that receives data. Idempotent; never raises."""
+        if not state.serving:
+            return
+        if state.is_primary or (state.linked and state.link_idle_s < LINK_IDLE_S):
+            self._received_at = self._clock.now()
+            self.is_active = False
+            return
+        self.is_active = self._must_block()
+        if self.is_active and state.is_candidate:
+            self._block()
+
+    def _must_block(self) -> bool:
+        spec = self._sentinels.spec
+        if spec is None or self._group.desired.has_source or not uses_tiebreaker(spec, self._group.dns.locations):
+            return False
+        primary = self._sentinels.reported_primary(self._sentinels.quorum) or self._group.last_upstream
+        if primary is None or primary == self._local.environment.member:
+            return False
+        status = self._group.peers.query([primary], PEER_TIMEOUT_S).get(primary)
+        if status is None:
+            return self._may_serve_unseen(primary)
+        # When a partition ends, the Sentinels flag the primary as down for a little longer, so wait for the link.
+        return self.is_active and status.is_primary
+
+    def _may_serve_unseen(self, primary: Member) -> bool:
+        """Return whether the API server is unreachable too, or reports a long unreachable primary as Ready."""
+        env = self._local.environment
+        path = path_of("v1", "pods", env.namespace, pod_name(env.instance, primary))
+        try:
+            pod = self._local.api().with_timeout(API_TIMEOUT_S).find(path)
+        except KubeError:
+            return True
+        is_outdated = self._clock.now() - self._received_at > MAX_MISSED_S
+        return is_outdated and pod is not None and is_ready(pod)
+
+    def _block(self) -> None:
+        try:
+            with self._local.connect() as link:
+                link.execute(("CONFIG", "SET", "replica-priority", 0))
+        except (OSError, MalformedReplyError) as error:
+            self._local.log.warning(SOURCE, f"cannot block the promotion of the isolated replica: {error}")
+            return
+        self._local.log.warning(SOURCE, "blocking promotion: this replica is cut off, and the primary may be serving")
+        self._local.monitor.request_poll()
