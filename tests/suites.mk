@@ -39,7 +39,7 @@ test-compat:  ## the tests of other Valkey versions, client libraries and platfo
 
 SEED ?= 1
 chaos: local-cluster  ## run the fault campaign of SEED=… (about 20 minutes); STEPS=… replaces its steps
-	@PYTHONDONTWRITEBYTECODE= $(PY) -m tests.e2e.chaos $(SEED) $(STEPS)
+	@PYTHONDONTWRITEBYTECODE= $(PY) -m tests.e2e.chaos $(SEED) $(STEPS) $(if $(NODES),--nodes $(NODES))
 
 # The report is also written after a failure, because measuring slows the tests and can make one time out.
 coverage: venv  ## measure the branch coverage of the suites unit and core, or of PART=…, into build/coverage

@@ -66,6 +66,17 @@ def test_loss_belongs_to_the_first_step_that_lacks_the_write(found_before: set[i
     assert broken_rules(history) == expected
 
 
+@pytest.mark.parametrize(
+    ("spared", "gap_s", "expected"), [([], 15, []), ([], 25, [Rule.PROGRESS]), ([FAILOVER], 15, [Rule.PROGRESS])]
+)
+def test_write_gap_on_two_nodes(spared: list[str], gap_s: int, expected: list[Rule]) -> None:
+    history = steady(Action.POWER_LOSS)
+    history.outcomes[0].on_two_nodes = True
+    history.outcomes[0].spared = spared
+    history.writes = [write for write in history.writes if write.client.instance != FAILOVER or write.sent_s > gap_s]
+    assert broken_rules(history) == expected
+
+
 def test_write_concurrent_with_the_read_is_not_lost() -> None:
     history = steady(Action.SCALE)
     history.writes.append(Write(MISSING, history.clients[0], ENDED_S - 1, ENDED_S + 1, confirmed=True))

@@ -11,6 +11,7 @@ from tests.e2e.chaos.clients import ERRORS, Session, keys_of
 from tests.e2e.chaos.history import RESUME_TIMEOUT_S, Client, History
 from tests.e2e.chaos.instances import NODES, RECOVERY_TIMEOUT_S, Instances
 from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, NODE_FAULTS, REPLICA, Action
+from tests.e2e.chaos.two_nodes import TwoNodes
 from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.pod_processes import AGENT, SERVER
@@ -29,13 +30,15 @@ BALLAST_VALUES, BALLAST_BYTES = 256, 512 * 1024
 class Actions:
     """The implementation of each `Action`, applied to the last step of `history`."""
 
-    def __init__(self, instances: Instances, history: History) -> None:
+    def __init__(self, instances: Instances, history: History, two_nodes: TwoNodes | None) -> None:
+        self._two_nodes = two_nodes
         self._instances, self._history, self._outcome = instances, history, history.outcomes[-1]
         self._kube, self._stack, self._namespace = instances.kube, instances.stack, instances.namespace
         self._cluster, self._undo, self._token = current(), ExitStack(), str(len(history.outcomes))
         step = self._outcome.step
         self._victims = instances.primaries_of(step.shard)
-        self._node = self._cluster.layout.nodes[NODES.index(instances.locate(self._victims[step.instance])[0])]
+        node = two_nodes.nodes[step.target % 2] if two_nodes else instances.locate(self._victims[step.instance])[0]
+        self._node = self._cluster.layout.nodes[NODES.index(node)]
         self._residents = instances.residents(self._node.name)
 
     def perform(self, action: Action) -> None:
@@ -46,9 +49,11 @@ class Actions:
             outcome.primaries = [pod for pods in primaries.values() for pod in pods if pod in self._residents]
         if action in NODE_FAULTS:
             outcome.node = self._node.name
-            # Unavoidable with four shards on three nodes. `wait_until_ready` has excluded the avoidable cases.
+            # Unavoidable with four shards, or on two nodes. `wait_until_ready` has excluded the avoidable cases.
             if 2 * sum(pod in self._residents for pod in primaries[CLUSTER]) >= len(primaries[CLUSTER]):
                 outcome.exposed.append(CLUSTER)
+            if self._two_nodes:
+                self._two_nodes.expect_loss(outcome)
         with self._undo:
             try:
                 getattr(self, action.name.lower())()

@@ -16,7 +16,8 @@ from tests.e2e.chaos.clients import Workload
 from tests.e2e.chaos.degraded import pair
 from tests.e2e.chaos.history import RESUME_TIMEOUT_S, History, Outcome
 from tests.e2e.chaos.instances import Instances
-from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, Pair, Step, replay_of, specs_of
+from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, Pair, Step, default_specs, replay_of, specs_of
+from tests.e2e.chaos.two_nodes import TwoNodes
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import ARTIFACTS, Sandbox
@@ -25,19 +26,25 @@ log = logging.getLogger(__name__)
 
 
 class Campaign:
-    """A stack with the specs for `seed` and `steps`, which the constructor deploys. It needs the cluster to itself."""
+    """A stack with the specs for `seed` and `steps`, which the constructor deploys. It needs the cluster to itself.
 
-    def __init__(self, sandbox: Sandbox, seed: int, steps: Sequence[Step]) -> None:
+    With `two_nodes`, the specs are the defaults, and the caller must keep the third node cordoned.
+    """
+
+    def __init__(self, sandbox: Sandbox, seed: int, steps: Sequence[Step], *, two_nodes: bool = False) -> None:
         self._sandbox, self._seed, self._history = sandbox, seed, History()
         self._steps = steps
         self._folder = ARTIFACTS.with_name("chaos") / sandbox.namespace
         self._folder.mkdir(parents=True)
         log.info("seed %d: deploying; the results go to %s", seed, self._folder)
         stack = sandbox.stack()
-        stack.configure(specs_of(seed, steps))
+        stack.configure(default_specs() if two_nodes else specs_of(seed, steps))
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
         self._instances = Instances(sandbox.kube, stack)
         self._instances.wait_until_ready(spread=True)
+        self._two_nodes = TwoNodes(self._instances) if two_nodes else None
+        if self._two_nodes:
+            self._two_nodes.separate_primary_from_sentinels()
         self._workload = Workload(self._instances, self._history)
 
     def run(self) -> list[str]:
@@ -64,12 +71,13 @@ class Campaign:
     def _perform(self, step: Step, following: Step | None) -> Outcome:
         history, instances = self._history, self._instances
         outcome = Outcome(step, history.outcomes[-1].ended_s if history.outcomes else time.monotonic())
+        outcome.on_two_nodes = self._two_nodes is not None
         history.outcomes.append(outcome)
         try:
             if isinstance(step.action, Pair):
                 pair.perform(step.action, instances, history)
             else:
-                Actions(instances, history).perform(step.action)
+                Actions(instances, history, self._two_nodes).perform(step.action)
             instances.wait_until_ready(spread=not following or following.action in NODE_FAULTS)
             stalled = wait_for_writes(history, [client for client in history.clients if client.node])
             assert not stalled, f"the instances are Ready, but these clients cannot write: {stalled}"
@@ -91,10 +99,13 @@ class Campaign:
             for name in INSTANCES
         )
         log.info("%2d %-18s %3.0f s  %s", number, outcome.step, outcome.ended_s - outcome.started_s, " ".join(results))
+        if outcome.exposed:
+            log.info("   an outage during this fault was expected for: %s", ", ".join(outcome.exposed))
         violations = [f'{outcome.step} violates "{rule}": {evidence}' for rule, evidence in history.violations(outcome)]
         if violations:
             steps = " ".join(map(str, replay_of(self._seed, self._steps, number)))
-            report = "\n".join([*violations, f"replay: make chaos SEED={self._seed} STEPS='{steps}'"])
+            nodes = " NODES=2" if self._two_nodes else ""
+            report = "\n".join([*violations, f"replay: make chaos SEED={self._seed}{nodes} STEPS='{steps}'"])
             log.error(report)
             shutil.move(self._sandbox.keep(report), self._folder / f"step-{number}")
         return violations

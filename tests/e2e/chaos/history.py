@@ -22,7 +22,7 @@ LOSSLESS = {
 UNINTERRUPTED = {Action.SETTINGS, Action.API_OUTAGE}
 #: The longest write gaps that pass. They allow for a busy machine; `dev/bench/` measures the real ones.
 RESUME_TIMEOUT_S, UNINTERRUPTED_TIMEOUT_S = 60, 10
-#: The longest write gap that passes in a pair of a degraded condition and a routine event.
+#: The longest write gap that passes in a pair of a degraded condition and a routine event, or on two nodes.
 DEGRADED_TIMEOUT_S = 20
 #: A known limit: a server that was frozen together with its watchdog accepts writes until the watchdog runs again.
 WATCHDOG_TIMEOUT_S = 1
@@ -64,6 +64,9 @@ class Outcome:
         node: The Kubernetes node that failed. Its own clients need not be served.
         primaries: The primaries' Pods that the step was aimed at.
         exposed: The instances that are documented to be unavailable until this fault is removed.
+        on_two_nodes: Whether the Pods run on two Kubernetes nodes.
+        spared: The instances whose primary is not on the failed one of those, and so must keep serving.
+        colocated: The instances with a primary and its replica on it, for which `WAIT 1` guarantees nothing.
         lost: The writes that were first found missing after this step.
         error: Why the step did not end with Ready instances, spread primaries and an empty preview.
         degraded_s: When the effect of a pair's condition was first observed, or None if it never was.
@@ -77,6 +80,9 @@ class Outcome:
     node: str = ""
     primaries: list[str] = field(default_factory=list)
     exposed: list[str] = field(default_factory=list)
+    on_two_nodes: bool = False
+    spared: list[str] = field(default_factory=list)
+    colocated: list[str] = field(default_factory=list)
     lost: list[Write] = field(default_factory=list)
     error: str = ""
     degraded_s: float | None = None
@@ -133,12 +139,13 @@ class History:
         is_pair = isinstance(action, Pair)
         for instance in INSTANCES:
             lost = [write for write in outcome.lost if write.client.instance == instance]
-            if confirmed := [write for write in lost if write.confirmed]:
+            confirmed = [write for write in lost if write.confirmed]
+            if confirmed and instance not in outcome.colocated:
                 yield Rule.CONFIRMED, f"{len(confirmed)} lost, starting with {confirmed[0]}"
-            elif lost and (is_pair or action in LOSSLESS):
+            elif lost and (is_pair or action in LOSSLESS or instance in outcome.spared):
                 yield Rule.ACKNOWLEDGED, f"{len(lost)} lost, starting with {lost[0]}"
             gap_s = self.longest_gap_s(outcome, instance, outcome.healed_s if instance in outcome.exposed else 0)
-            if gap_s > _allowed_gap_s(action):
+            if gap_s > _allowed_gap_s(outcome, instance):
                 yield Rule.PROGRESS, f"a client of {instance} could not write for {gap_s:.0f} s"
         since_s = outcome.healed_s + WATCHDOG_TIMEOUT_S if action is Action.FREEZE_NODE else outcome.started_s
         if late := [write for write in self._unfenced() if since_s <= write.acknowledged_s < outcome.ended_s]:
@@ -159,7 +166,10 @@ class History:
         return [write for write in writes if write.sent_s > ended_s.get(write.term, write.sent_s)]
 
 
-def _allowed_gap_s(action: Action | Pair) -> float:
-    if isinstance(action, Pair):
+def _allowed_gap_s(outcome: Outcome, instance: str) -> float:
+    action = outcome.step.action
+    if action in UNINTERRUPTED or instance in outcome.spared:
+        return UNINTERRUPTED_TIMEOUT_S
+    if isinstance(action, Pair) or (outcome.on_two_nodes and instance not in outcome.exposed):
         return DEGRADED_TIMEOUT_S
-    return UNINTERRUPTED_TIMEOUT_S if action in UNINTERRUPTED else RESUME_TIMEOUT_S
+    return RESUME_TIMEOUT_S

@@ -122,7 +122,8 @@ class Instances:
 
     def _faults(self) -> list[str]:
         nodes = probe.observe(self.kube, self.namespace, CLUSTER)
-        problems = probe.faults(nodes, CLUSTER, self.stack.spec(CLUSTER)["shards"], replicas=1)
+        spec = self.stack.spec(CLUSTER)
+        problems = probe.faults(nodes, CLUSTER, spec["shards"], replicas=spec["replicas"])
         self.primaries[CLUSTER] = sorted(pod for pod, node in nodes.items() if node.is_primary)
         for name, sentinels in ((FAILOVER, 3), (REPLICA, 0)):
             state = replication_probe.observe(self.kube, self.namespace, name, monitored=sentinels > 0)

@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 from tests.e2e.harness import replication, sandbox
+from valkey_components.args.instance import DEFAULT_REPLICAS
 
 #: Each instance is named after its topology.
 INSTANCES = CLUSTER, FAILOVER, REPLICA = "cluster", "failover", "replica"
@@ -105,6 +106,17 @@ class Step:
         return self.target % 12 < 6
 
 
+#: The steps on two nodes, where the target selects the node. The `failover` primary starts on node 1, and most
+#: Sentinels on node 0. So the first step takes only its Sentinels, the second only itself, and the third both.
+TWO_NODE_STEPS = (
+    Step(Action.ISOLATE_NODE, 0),
+    Step(Action.POWER_LOSS, 1),
+    Step(Action.POWER_LOSS, 0),
+    Step(Action.DRAIN, 0),
+    Step(Action.DRAIN, 1),
+)
+
+
 def parse_step(text: str) -> Step:
     """Parse `action[:target]`, `condition+event[:target]` or `pair:seed`. Raises ValueError."""
     name, _, number = text.partition(":")
@@ -133,6 +145,14 @@ def steps_of(seed: int) -> list[Step]:
 def replay_of(seed: int, steps: Sequence[Step], count: int) -> Sequence[Step]:
     """Return the first `count` steps, or all if the specs would otherwise differ."""
     return steps[:count] if specs_of(seed, steps[:count]) == specs_of(seed, steps) else steps
+
+
+def default_specs() -> dict[str, dict[str, Any]]:
+    """Return the default specs, except for what only saves CPU: agents with bytecode, and no exporter."""
+    light = {key: sandbox.small()[key] for key in ("agent", "exporter")}
+    specs = {name: {"architecture": name, "replicas": DEFAULT_REPLICAS, **light} for name in INSTANCES}
+    specs[CLUSTER]["shards"] = 3
+    return specs
 
 
 def specs_of(seed: int, steps: Sequence[Step]) -> dict[str, dict[str, Any]]:
