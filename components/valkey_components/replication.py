@@ -18,7 +18,6 @@ from .base import ValkeyInstance, component_type
 from .children.monitoring import create_monitoring
 from .children.prerequisites import create_certificate, create_role_services
 from .children.workloads import create_workloads
-from .config.render import min_replicas_to_write
 from .manifests.jobs.bootstrap import source_config
 from .manifests.network.tls import CertificateNames
 from .manifests.rbac import Rule, replication_rules
@@ -119,7 +118,7 @@ class GroupServers(Servers[GroupArgsT_co]):
                 lambda: args.switchover and {"to": str(args.switchover.to), "token": args.switchover.token}
             ),
             "automatic_failover_s": derive(lambda: args.lease_duration_s),
-            "min_replicas_to_write": derive(lambda: min_replicas_to_write(args)),
+            "min_replicas_to_write": derive(lambda: args.min_replicas_to_write or 0),
             "promotion_token": derive(lambda: args.standby and args.standby.promotion_token),
             "zone_hints": derive(lambda: bool(args.networking.access.traffic_distribution) or None),
         }

@@ -15,8 +15,8 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterable, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from http.client import HTTPConnection
 from pathlib import Path
@@ -388,6 +388,19 @@ class Pods:
             pod.stop()
         shutil.rmtree(self.root, ignore_errors=True)
         assert denied == []
+
+
+@contextmanager
+def silenced(processes: Iterable[subprocess.Popen[bytes] | None]) -> Generator[None]:
+    """Suspend the processes, so that requests to them time out as in a partition."""
+    running = [process for process in processes if process is not None]
+    for process in running:
+        process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for process in running:
+            process.send_signal(signal.SIGCONT)
 
 
 def eventually(condition: Callable[[], object], pods: Pods, timeout_s: float = 60.0) -> None:

@@ -111,8 +111,8 @@ class ReplicationGroupSettings(InstanceSettings):
     )
     min_replicas_to_write: Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")] | None = Field(
         default=None,
-        description="Number of connected replicas that the primary requires to accept writes. Defaults to 1 with "
-        "`automaticFailover` and two or more replicas, and to 0 otherwise.",
+        description="Number of connected replicas that the primary requires to accept writes. Defaults to 0. With "
+        "1, a primary rejects writes while all of its replicas are lost or in a full sync.",
         examples=[1],
     )
     min_replicas_max_lag_s: Annotated[int, between(1, 3600, "must be 1 to 3600 seconds")] | None = Field(

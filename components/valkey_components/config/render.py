@@ -362,25 +362,16 @@ def _reserved_live(args: Settings) -> dict[str, str]:
     return dict(sorted(reserved.items()))
 
 
-def min_replicas_to_write(args: ReplicationSettings) -> int:
-    """Return `minReplicasToWrite`, or its default."""
-    if args.min_replicas_to_write is not None:
-        return args.min_replicas_to_write
-    uses_lease = args.lease_duration_s is not None
-    return 1 if uses_lease and args.replicas > 1 else 0
-
-
 def _min_replicas_settings(args: ReplicationSettings) -> dict[str, str]:
     """Return `min-replicas-to-write` and `min-replicas-max-lag`.
 
-    With Lease failover, the defaults make an isolated primary reject writes even if its agent has failed. They apply
-    only with two or more replicas, because otherwise the loss of one replica would stop writes.
+    With Lease failover, the default lag lets `minReplicasToWrite` stop an isolated primary before its Lease expires.
     """
     lease_s = args.lease_duration_s
     default_lag_s = MAX_LAG_S if lease_s is None else max(1, min(MAX_LAG_S, lease_s // 2))
     lag_s = default_lag_s if args.min_replicas_max_lag_s is None else args.min_replicas_max_lag_s
     return {
-        "min-replicas-to-write": str(min_replicas_to_write(args)),
+        "min-replicas-to-write": str(args.min_replicas_to_write or 0),
         "min-replicas-max-lag": str(lag_s),
     }
 

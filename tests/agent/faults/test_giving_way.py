@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import signal
 import time
-from collections.abc import Generator, Iterable
-from contextlib import contextmanager
-from subprocess import Popen
 
 import pytest
 import valkey
@@ -15,7 +11,7 @@ from tests.agent import cluster
 from tests.agent.group_pods import FIRST, PODS, SECOND, THIRD, GroupPods, run_prestop, seconds_until
 from tests.agent.group_sentinels import sentinel_group
 from tests.agent.persistent_cluster import aof_rewrite_done
-from tests.agent.pods import Pods, eventually
+from tests.agent.pods import Pods, eventually, silenced
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.agent.writer import Writer as ShardWriter
 from tests.dataplane.cluster_helpers import spec_of
@@ -107,19 +103,6 @@ def test_hook_does_not_promote_a_terminating_replica(version: str, topology: str
             pods.api.merge(f"{PODS}/{pods.pods[member].name}", {"metadata": deletion})
         assert "switchover complete" in run_prestop(pods, FIRST), pods.logs()
         assert pods.primaries() == [THIRD]
-
-
-@contextmanager
-def silenced(processes: Iterable[Popen[bytes] | None]) -> Generator[None]:
-    """Suspend the processes, so that requests to them time out as in a partition."""
-    running = [process for process in processes if process is not None]
-    for process in running:
-        process.send_signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for process in running:
-            process.send_signal(signal.SIGCONT)
 
 
 def assert_keeps_accepting_writes(pods: GroupPods) -> None:

@@ -105,16 +105,15 @@ def test_lease_duration_reaches_containers_and_primary_assignment(
 @pytest.mark.parametrize(
     ("args", "min_replicas", "lag_s"),
     [
-        ({}, 1, 5),
-        ({"replicas": 1}, 0, 5),
-        ({"replicas": 2, "automatic_failover": AutomaticFailover(lease_duration_s=60)}, 1, 10),
-        ({"replicas": 2, "automatic_failover": AutomaticFailover(lease_duration_s=5)}, 1, 2),
+        ({}, 0, 5),
+        ({"replicas": 2, "automatic_failover": AutomaticFailover(lease_duration_s=60)}, 0, 10),
+        ({"replicas": 2, "automatic_failover": AutomaticFailover(lease_duration_s=5)}, 0, 2),
         ({"replicas": 2, "automatic_failover": False}, 0, 10),
         ({"replicas": 2, "min_replicas_to_write": 0, "min_replicas_max_lag_s": 3}, 0, 3),
         ({"replicas": 1, "min_replicas_to_write": 1}, 1, 5),
     ],
 )
-def test_min_replicas_defaults_follow_replicas_and_lease_duration(
+def test_min_replicas_defaults_to_zero_and_its_lag_follows_the_lease_duration(
     args: dict[str, Any], min_replicas: int, lag_s: int
 ) -> None:
     stack = declare("replica", **args)

@@ -127,6 +127,7 @@ class LeaseController(Routing):
         self._in_sync_at: float | None = None
         self._upstream_io_at = clock.now()
         self._acked_at: dict[Member, float] = {}
+        self._queried_by_at: dict[Member, float] = {}
         self._offsets = ReplicaOffsets()
         self._changes = ChangeLog(local.log, SOURCE)
 
@@ -285,6 +286,7 @@ class LeaseController(Routing):
                 upstream_io_at=self._upstream_io_at,
                 min_replicas=state.min_replicas,
                 acked_at=self._acked_at,
+                queried_by_at=self._queried_by_at.copy(),
                 lease_write_in_flight=client.busy,
                 is_starting_switchover=client.is_starting_switchover,
                 retired=self._retired,
@@ -363,6 +365,7 @@ class LeaseController(Routing):
 
     def handle_peer_status(self, request: LeaseSection) -> LeaseSection:
         """Answer a peer's request with the local status, and with a failsafe grant if one is requested and safe."""
+        self._queried_by_at[request.member] = self._now()
         state = self._monitor.refresh(POLL_TIMEOUT_S)
         granted_s = self._grant_failsafe(request, state) if request.failsafe_request_s > 0 else 0.0
         return replace(self._status(state), failsafe_granted_s=granted_s)

@@ -298,18 +298,13 @@ def _last_primary(lease: PrimaryLease | None, peers: PeerStatuses, holder: Membe
 def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> Action:
     """Decide whether this replica reports in the Lease that it cannot reach the holder.
 
-    Only the best candidate reports, and only if enough other replicas are cut off with it to satisfy
-    `min-replicas-to-write`. Every renewal removes the report, so a report is never stale.
+    Only the best candidate reports, and only if `replicas_for_role` other replicas are cut off with it. Every renewal
+    removes the report, so a report is never stale.
 
-    A holder that reaches the API server but none of its replicas keeps renewing the Lease while its server rejects
-    writes. It cannot distinguish dead replicas from replicas that could accept writes, hence this report (ADR 0015).
+    A holder that reaches the API server but none of its replicas keeps renewing the Lease, although clients may not
+    reach it either. It cannot distinguish that from dead replicas, hence this report (ADR 0015).
     """
-    if (
-        state.unreachable_s < PARTITION_AFTER_S
-        or state.min_replicas == 0
-        or lease.holder is None
-        or lease.previous_holder is not None
-    ):
+    if state.unreachable_s < PARTITION_AFTER_S or lease.holder is None or lease.previous_holder is not None:
         return Idle()
     if state.lease_write_in_flight or lease.unreachable_from is not None:
         return Idle(PARTITION_REPORTED if state.lease_write_in_flight or lease.unreachable_from == state.me else "")
@@ -318,7 +313,7 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     others = [replica for replica in state.peers.values() if replica.is_settled_replica]
     if (
         lease.holder.member in state.peers
-        or len(others) < state.min_replicas
+        or len(others) < state.replicas_for_role
         or not all(status.is_disconnected for status in others)
     ):
         return Idle()

@@ -42,6 +42,11 @@ ACK_TOLERANCE_S = 3.0
 
 A replica whose last acknowledgment is more than this before the primary had too few replicas may lack later writes.
 """
+TRANSFER_WINDOW_S = 20.0
+"""Seconds beyond the Lease duration for which a partitioned primary that accepts writes still gives way.
+
+The transfer discards every write since the partition began, so a later report would do more harm than the partition.
+"""
 UNLEASED_WRITES_S = 3.0
 """Seconds that a server promoted by a user's `FAILOVER` may accept writes before the Lease names it."""
 
@@ -242,22 +247,23 @@ def transfer_on_partition(state: LeaseState) -> Action | None:
     """Decide whether the holder transfers the Lease to the replica that reported a partition; None if it does not.
 
     The local server must have had too few replicas for a full Lease duration. The reporting replica must not have
-    disconnected earlier than the others (`ACK_TOLERANCE_S`).
+    disconnected earlier than the others (`ACK_TOLERANCE_S`). If its requests still arrive, the link is broken for
+    another reason than a partition, such as a bulk load that has overrun the replication buffer.
     """
     target = state.lease.unreachable_from if state.lease is not None else None
-    required = state.min_replicas
+    required = state.replicas_for_role
     if target is None or not state.holds or state.replacement is not None or target.member not in state.acked_at:
         return None
     if int(state.own.fields.get("min_slaves_good_slaves", "0")) >= required or len(state.acked_at) < required:
         return None
     enough_until = sorted(state.acked_at.values(), reverse=True)[required - 1]
-    if (
-        state.now - enough_until < state.timing.duration_s
-        or state.acked_at[target.member] < enough_until - ACK_TOLERANCE_S
-    ):
+    duration_s = state.timing.duration_s
+    cut_off_s = state.now - enough_until
+    target_left_earlier = state.acked_at[target.member] < enough_until - ACK_TOLERANCE_S
+    target_reaches_agent = state.now - state.queried_by_at.get(target.member, float("-inf")) < duration_s / 2
+    discards_too_much = state.min_replicas == 0 and cut_off_s > duration_s + TRANSFER_WINDOW_S
+    if cut_off_s < duration_s or target_left_earlier or target_reaches_agent or discards_too_much:
         return None
     return TransferLease(
-        target,
-        stay_primary=False,
-        why="the local server has too few replicas to accept writes, and the target reaches enough",
+        target, stay_primary=False, why="the local server reaches too few replicas, and the target reaches enough"
     )

@@ -170,6 +170,7 @@ class LeaseState:
         upstream_io_at: When the local server last received data from its primary, or was a primary itself.
         min_replicas: The local server's `min-replicas-to-write`.
         acked_at: When each replica last acknowledged its offset to the local server.
+        queried_by_at: When each peer's last request reached this agent.
         lease_write_in_flight: Whether a write of the Lease is in flight.
         is_starting_switchover: Whether that write transfers the Lease to the target of a switchover.
         retired: The last holder identity that a peer has given up for good.
@@ -206,6 +207,7 @@ class LeaseState:
     upstream_io_at: float = float("inf")
     min_replicas: int = 0
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
+    queried_by_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     lease_write_in_flight: bool = False
     is_starting_switchover: bool = False
     retired: HolderIdentity | None = None
@@ -261,8 +263,18 @@ class LeaseState:
 
     @property
     def unreachable_s(self) -> float:
-        """Return a lower bound, in seconds, on how long the holder kept renewing after `upstream_io_at`."""
-        return self.observed.since - self.upstream_io_at if self.observed is not None else 0.0
+        """Return the seconds for which this member has observed renewals, but no data from the primary.
+
+        The time without the API server does not count: a node that returns may reach it before it reaches the Pods.
+        """
+        if self.observed is None:
+            return 0.0
+        return self.observed.since - max(self.upstream_io_at, self.api_reachable_since)
+
+    @property
+    def replicas_for_role(self) -> int:
+        """Return the number of replicas that a side of a partition needs to claim the primary role."""
+        return max(1, self.min_replicas)
 
     @property
     def remaining_s(self) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.agent.failover.lease.world import DURATION_S, MAX_LAG_S, ONE, TICK_S, TWO, ZERO, World, simulated
+from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.dataplane.model import Member
 
 
@@ -63,22 +64,47 @@ def test_isolated_replica_causes_no_failover(world: World) -> None:
     assert world.settled(), world.logs()
 
 
-def test_primary_partitioned_from_replicas_releases_lease(world: World) -> None:
-    """`min-replicas-to-write` blocks its writes, so it must not keep renewing the Lease."""
-    world.longest_gap_s, cut_at = 0.0, world.acknowledged[-1]
+@pytest.mark.parametrize(("min_replicas", "max_lost_s"), [(0, DURATION_S + 8.0), (1, MAX_LAG_S)])
+def test_primary_partitioned_from_replicas_releases_lease(min_replicas: int, max_lost_s: float) -> None:
+    with simulated(3, min_replicas=min_replicas) as world:
+        world.longest_gap_s, cut_at = 0.0, world.acknowledged[-1]
+        world.cut_off(ZERO)
+        world.run(DURATION_S + 8.0)
+        assert world.primary in (ONE, TWO), world.logs()
+        assert world.longest_gap_s < DURATION_S + 2.0
+        transitions = world.transitions
+        world.run(30.0)
+        world.cuts.clear()
+        world.run(10.0)
+        assert world.settled(), world.logs()
+        assert world.transitions == transitions, world.logs()
+        assert world.primary is not None
+        lost = set(world.acknowledged) - set(world.servers[world.primary].log)
+        assert lost <= set(range(cut_at, cut_at + round(max_lost_s / TICK_S) + 1))
+
+
+@pytest.mark.parametrize(("isolated_s", "only_api_s"), [(15.0, 6.0), (35.0, 25.0)])
+def test_replicas_that_reach_the_api_server_first_discard_no_writes(
+    world: World, isolated_s: float, only_api_s: float
+) -> None:
+    """The node with both replicas returns, and its Pod network follows later. The primary has served throughout."""
+    world.longest_gap_s = 0.0
     world.cut_off(ZERO)
-    world.run(DURATION_S + 8.0)
-    assert world.primary in (ONE, TWO), world.logs()
-    assert world.longest_gap_s < DURATION_S + 2.0
-    transitions = world.transitions
-    world.run(60.0)
-    world.cuts.clear()
-    world.run(10.0)
-    assert world.settled(), world.logs()
-    assert world.transitions == transitions, world.logs()
-    assert world.primary is not None
-    lost = set(world.acknowledged) - set(world.servers[world.primary].log)
-    assert lost <= set(range(cut_at, cut_at + round(MAX_LAG_S / TICK_S) + 1)), "min-replicas-max-lag bounds the loss"
+    world.cut_from_api |= {ONE, TWO}
+    world.run(isolated_s)
+    world.cut_from_api.clear()
+    world.run(only_api_s)
+    assert (world.primary, world.longest_gap_s) == (ZERO, 0.0), world.logs()
+
+
+def test_primary_keeps_its_role_while_requests_of_its_replicas_arrive(world: World) -> None:
+    """A bulk load has broken both links, and the responses of the busy primary's agent are late."""
+    world.cut_off(ZERO)
+    for _ in range(2 * DURATION_S):
+        for member in (ONE, TWO):
+            world.pods[ZERO].controller.handle_peer_status(LeaseSection(member, "token"))
+        world.run(1.0)
+    assert world.primary == ZERO, world.logs()
 
 
 @pytest.mark.parametrize("seconds", [1.0, 4.0, 8.0])
@@ -110,7 +136,7 @@ def test_primary_keeps_lease_when_replicas_are_down(world: World) -> None:
     [
         (2, 0, {ZERO}),
         (2, 1, {ZERO}),
-        (3, 0, {ZERO}),
+        (3, 0, {ZERO, ONE}),
         (3, 2, {ZERO}),
         (3, 1, {ZERO, ONE, TWO}),
         (5, 1, {ZERO, ONE}),

@@ -67,7 +67,7 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
     pause_probability=st.sampled_from((0.0, 0.002, 0.01, 0.05)),
     persistent=st.booleans(),
     durations=st.sampled_from(((DURATION_S,) * 3, (60, 5, 5), (5, 60, 10))),
-    min_replicas=st.sampled_from((None, 0)),
+    min_replicas=st.sampled_from((0, 1)),
     faults=st.lists(
         st.tuples(st.sampled_from(FAULTS), st.integers(0, 2), st.integers(0, 30), st.floats(0.1, 15.0)), max_size=12
     ),
@@ -79,10 +79,9 @@ def test_never_two_writable_primaries(
     pause_probability: float,
     persistent: bool,
     durations: tuple[int, ...],
-    min_replicas: int | None,
+    min_replicas: int,
     faults: list[tuple[str, int, int, float]],
 ) -> None:
-    """This also holds without `min-replicas-to-write`, which is set only once there are replicas (ADR 0019)."""
     names = {fault for fault, *_ in faults}
     is_partitioned = bool(names & {"cut pair", "cut off"})
     # A known limit in docs/guarantees.md: an agent that starts after an etcd restore cannot detect it.

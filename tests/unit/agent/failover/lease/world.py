@@ -46,7 +46,7 @@ class World:
         seed: Seed for scheduling and random faults.
         persistent: Whether servers keep their data across restarts.
         durations: Lease duration in seconds from each member's Pod template, by ordinal.
-        min_replicas: `min-replicas-to-write`. Defaults to the value that `pulumi up` configures.
+        min_replicas: `min-replicas-to-write`.
     """
 
     def __init__(
@@ -56,10 +56,10 @@ class World:
         *,
         persistent: bool = False,
         durations: Sequence[int] = (DURATION_S,) * 5,
-        min_replicas: int | None = None,
+        min_replicas: int = 0,
     ) -> None:
         self.durations = durations
-        self.min_replicas = int(members > 2) if min_replicas is None else min_replicas
+        self.min_replicas = min_replicas
         self.now = 1000.0
         self.root = Path(tempfile.mkdtemp(prefix="lease-failover-"))
         self.random = random.Random(seed)  # noqa: S311 - not used for secrets
