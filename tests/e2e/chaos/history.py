@@ -24,6 +24,8 @@ UNINTERRUPTED = {Action.SETTINGS, Action.API_OUTAGE}
 RESUME_TIMEOUT_S, UNINTERRUPTED_TIMEOUT_S = 60, 10
 #: The longest write gap that passes in a pair of a degraded condition and a routine event, or on two nodes.
 DEGRADED_TIMEOUT_S = 20
+#: The same from the restart of one of two nodes, for an instance that needs it. Its Pods take a minute to start.
+NODE_START_TIMEOUT_S = 180
 #: A known limit: a server that was frozen together with its watchdog accepts writes until the watchdog runs again.
 WATCHDOG_TIMEOUT_S = 1
 
@@ -170,6 +172,8 @@ def _allowed_gap_s(outcome: Outcome, instance: str) -> float:
     action = outcome.step.action
     if action in UNINTERRUPTED or instance in outcome.spared:
         return UNINTERRUPTED_TIMEOUT_S
-    if isinstance(action, Pair) or (outcome.on_two_nodes and instance not in outcome.exposed):
+    if outcome.on_two_nodes and instance in outcome.exposed:
+        return NODE_START_TIMEOUT_S
+    if isinstance(action, Pair) or outcome.on_two_nodes:
         return DEGRADED_TIMEOUT_S
     return RESUME_TIMEOUT_S

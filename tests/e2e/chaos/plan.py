@@ -148,8 +148,12 @@ def replay_of(seed: int, steps: Sequence[Step], count: int) -> Sequence[Step]:
 
 
 def default_specs() -> dict[str, dict[str, Any]]:
-    """Return the default specs, except for what only saves CPU: agents with bytecode, and no exporter."""
+    """Return the default specs, except for what only saves CPU: agents with bytecode, and no exporter.
+
+    The CPU request is lower too, so that all Pods fit on one node with two cores while the other is drained.
+    """
     light = {key: sandbox.small()[key] for key in ("agent", "exporter")}
+    light["resources"] = {"requests": {"cpu": "40m", "memory": "256Mi"}, "limits": {"memory": "256Mi"}}
     specs = {name: {"architecture": name, "replicas": DEFAULT_REPLICAS, **light} for name in INSTANCES}
     specs[CLUSTER]["shards"] = 3
     return specs
