@@ -130,7 +130,9 @@ def test_primary_without_the_other_node_serves_until_it_has_a_successor(version:
 
 def test_replica_on_an_isolated_node_is_promoted_only_with_the_api_server(version: str) -> None:
     """The primary may be serving on the other node, and would lose all of those writes to this replica."""
-    with sentinel_group(version, replicas=1, down_after_ms=DOWN_AFTER_MS) as (pods, sentinels):
+    with sentinel_group(
+        version, replicas=1, down_after_ms=DOWN_AFTER_MS, failover_timeout_ms=60_000, repl_timeout="60"
+    ) as (pods, sentinels):
         keys = pods.fill()
         eventually(lambda: pods.info(SECOND)["slave_priority"] == "100", pods)
         primary = pods.pods[FIRST]
@@ -141,5 +143,7 @@ def test_replica_on_an_isolated_node_is_promoted_only_with_the_api_server(versio
             time.sleep(HOLD_S)
             assert pods.info(SECOND)["role"] == "slave", pods.logs()
             pods.fake.fault = lambda _method, _path: None
-            eventually(lambda: pods.rw() == (pods.pods[SECOND].name,), pods)
+            # The Sentinels would retry only after two minutes, and the link is still reported as up.
+            took_s = seconds_until(lambda: pods.rw() == (pods.pods[SECOND].name,), pods, RESUME_TIMEOUT_S)
+            print(f"promoted after {took_s:.1f} s")  # noqa: T201
         assert pods.has_keys(SECOND, keys)

@@ -215,7 +215,8 @@ class SentinelMode(FailoverMode):
             )
         elif self._is_left_deprioritized(server):
             self._allow_promotion("the switchover that changed its priority has ended")
-        if self._is_settled(server):
+        # After the loss of the primary's Kubernetes node, the link is reported as up until `repl-timeout`.
+        if self._is_settled(server) and not self.primary_silence_s(server):
             self._unsettled_since = self._leaderless_since = None
             self._failovers.reset()
             return SLOW_POLL_S
@@ -291,12 +292,12 @@ class SentinelMode(FailoverMode):
         return server.linked and upstream is not None and self._desired.member_at(upstream.host) == reported
 
     def _handle_link_down(self, server: ServerState, quorum: SentinelQuorum, waited_s: float) -> None:
-        """Handle a replica whose link is down: request a failover, repoint it, or promote it if it is the primary."""
-        if server.linked:
-            return
+        """Handle a link that is down or silent: request a failover, repoint the replica, or promote it."""
         if server.is_candidate:
             self._failovers.start_if_overdue(self.sentinels.name, quorum, lambda: self._may_replace(quorum))
-        elif self._may_replace(quorum):
+        if server.linked:
+            return
+        if not server.is_candidate and self._may_replace(quorum):
             self._allow_promotion("the primary is down, and no peer reports newer data")
         env = self._env
         upstream = server.upstream

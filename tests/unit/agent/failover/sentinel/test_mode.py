@@ -68,6 +68,20 @@ def test_former_primary_has_priority_zero_until_synced(monkeypatch: pytest.Monke
     assert priorities == [0, 100]
 
 
+@pytest.mark.parametrize(("idle_s", "checks"), [(2, 0), (6, 1)])
+def test_overdue_failover_is_requested_while_the_dead_link_is_still_up(
+    monkeypatch: pytest.MonkeyPatch, idle_s: int, checks: int
+) -> None:
+    mode = SentinelMode(Mock(), Mock(), Mock())
+    mode._failovers = Mock()
+    monkeypatch.setattr(mode, "_is_settled", lambda _server: True)
+    monkeypatch.setattr(mode, "_query_if_due", lambda _pause_s: quorum_from())
+    link = f"master_link_status:up\nmaster_sync_in_progress:0\nmaster_last_io_seconds_ago:{idle_s}"
+    info = f"role:slave\nslave_priority:100\n{link}"
+    mode._step_as_replica(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode()))
+    assert mode._failovers.start_if_overdue.call_count == checks
+
+
 def test_queries_of_other_threads_do_not_starve_the_failover_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a split vote, the reconcile loop polls the Sentinels more often than this loop, which must end the wait."""
     now = 1000.0
