@@ -23,6 +23,8 @@ config:
     image: "valkey/valkey:9.1.5@sha256:0000000000000000000000000000000000000000000000000000000000000000"
     shards: 3
     replicas: 2
+    # Give a `replica` or `failover` instance `minReplicasToWrite: 1` if it should reject writes that no replica
+    # receives, as in a bulk load that outruns both; see docs/how-to/connect.md. A cluster has no such key.
     # Pulumi refuses to delete or replace an instance's resources until you apply `protect: false`.
     protect: true
     networking:
