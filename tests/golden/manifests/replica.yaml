@@ -39,7 +39,7 @@ data:
 
     # Reserved directives, which the topology, the probes and the Pod depend on.
     min-replicas-max-lag "7"
-    min-replicas-to-write "1"
+    min-replicas-to-write "0"
     rdb-del-sync-files "yes"
     repl-backlog-ttl "0"
     repl-diskless-load "on-empty-db"
