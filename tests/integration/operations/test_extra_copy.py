@@ -186,6 +186,7 @@ def test_extra_copy_is_deleted_if_it_has_the_quota_of_a_member(instance: Instanc
     instance.roll_out()
 
 
+@pytest.mark.usefixtures("one_run")
 def test_preview_names_the_rollout_of_a_transform(instance: Instance, capsys: pytest.CaptureFixture[str]) -> None:
     def preview(**planned: object) -> str:
         inputs = instance.inputs(GOOD, planned_templates={"sessions-s0": planned})

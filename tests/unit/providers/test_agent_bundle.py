@@ -84,7 +84,7 @@ def test_paths_times_modes_and_line_endings_do_not_change_the_bundle(package: Pa
 def test_modules_that_the_agent_does_not_import_do_not_change_the_bundle(package: Path) -> None:
     for path in (
         "cli/main.py",
-        "operations/update.py",
+        "operations/apply/update.py",
         "cli/collect.py",
         "kube/ownership.py",
         "dataplane/cluster/pause.py",
