@@ -62,3 +62,19 @@ def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> 
     # This changes the StatefulSet, but replaces no Pod.
     stack.merge(INSTANCE, replicas=0)
     assert not re.search("stages:|may be replaced", stack.run("preview").log.diagnostics())
+
+
+def test_extra_copy_gives_way_under_a_quota_that_the_plan_cannot_evaluate(sandbox: Sandbox, kube: Kube) -> None:
+    """Each agent requests 50m, so the quota fits one old Pod and two new ones."""
+    spec = replication.small(replication.REPLICA, replicas=1)
+    stack = sandbox.stack(config=spec)
+    stack.up()
+    scope = {"matchExpressions": [{"scopeName": "NotTerminating", "operator": "Exists"}]}
+    quota = {"hard": {"requests.cpu": "500m"}, "scopeSelector": scope}
+    kube.create("resourcequotas", stack.namespace, {"metadata": {"name": "scoped"}, "spec": quota})
+    larger = {**spec["resources"], "requests": {"cpu": "150m", "memory": "32Mi"}}
+    stack.merge(INSTANCE, resources=larger, restart="now")
+    output = stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
+    assert "added temporary replica s0-2" in output
+    assert "exceeded quota" in output
+    assert kube.get("pods", stack.namespace, f"{INSTANCE}-s0-2") is None
