@@ -31,10 +31,10 @@ from valkeyctl.dataplane.cluster.steps import (
     TakeOver,
 )
 from valkeyctl.dataplane.connection.pool import ConnectionPool
-from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, join_names, pluralize
-from valkeyctl.dataplane.operation import Progress
+from valkeyctl.dataplane.operation import SILENT, Progress
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.view import View
@@ -214,9 +214,9 @@ def _pending_migration(session: ClusterSession, view: View, pods: Pods) -> Pendi
     if has_untried_code or migration_waits_for_rollout(session.spec, view, pods, desired.version):
         return PendingMigration.NEEDS_NEW_PODS
     if desired.maxmemory_raised:
-        size, _ = _measure_slots(session, state, view.endpoints, EMPTY)
-        if overfull_shards(state, size.keys, {}):
-            return PendingMigration.NEEDS_NEW_PODS
+        with suppress(BlockedError):  # The slots fit into no Pod, which the preview and `prepare` report.
+            if CapacityCheck(session.dialer, _shard_settings(session), SILENT).needs_more_memory(session.spec, view):
+                return PendingMigration.NEEDS_NEW_PODS
     return PendingMigration.READY
 
 
