@@ -24,7 +24,8 @@ config:
     shards: 3
     replicas: 2
     # Give a `replica` or `failover` instance `minReplicasToWrite: 1` if it should reject writes that no replica
-    # receives, as in a bulk load that outruns both; see docs/how-to/connect.md. A cluster has no such key.
+    # receives, as in a bulk load that outruns both; see docs/how-to/connect.md.
+    # For a cluster, that is `config.min-replicas-to-write`.
     # Pulumi refuses to delete or replace an instance's resources until you apply `protect: false`.
     protect: true
     networking:

@@ -118,6 +118,7 @@ def test_primary_stops_only_without_both_its_replica_and_the_sentinels(version: 
         pods.fake.fault = lambda _method, _path: 503
         with silenced(replica):
             assert_keeps_accepting_writes(pods)
+        assert pods.primaries() == [FIRST], pods.logs()
         eventually(lambda: pods.fill() and pods.info(FIRST)["connected_slaves"] == "1", pods)
         with silenced(sentinels.processes.values()):
             assert_keeps_accepting_writes(pods)

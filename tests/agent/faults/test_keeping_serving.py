@@ -31,6 +31,7 @@ from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkey_components import ReplicaArgs
 from valkey_components.config.render import live_file
+from valkeyctl.agent.failover.sentinel.tiebreak import RELEASE_AFTER_S
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.endpointslices import route_writes
@@ -144,6 +145,8 @@ def test_replica_on_an_isolated_node_is_promoted_only_with_the_api_server(versio
             assert pods.info(SECOND)["role"] == "slave", pods.logs()
             pods.fake.fault = lambda _method, _path: None
             # The Sentinels would retry only after two minutes, and the link is still reported as up.
-            took_s = seconds_until(lambda: pods.rw() == (pods.pods[SECOND].name,), pods, RESUME_TIMEOUT_S)
+            took_s = seconds_until(
+                lambda: pods.rw() == (pods.pods[SECOND].name,), pods, RELEASE_AFTER_S + RESUME_TIMEOUT_S
+            )
             print(f"promoted after {took_s:.1f} s")  # noqa: T201
         assert pods.has_keys(SECOND, keys)

@@ -100,25 +100,29 @@ class IsolationFence:
             return
         if self._isolated_since is None:
             self._isolated_since = began_at
-        reason = self._reason_to_demote(spec, began_at)
-        if reason and began_at - self._isolated_since >= isolation_limit_s(spec):
-            self._demote(reason)
+        is_overdue = began_at - self._isolated_since >= isolation_limit_s(spec)
+        if uses_tiebreaker(spec, self._group.dns.locations):
+            self._break_tie(spec, began_at, is_overdue=is_overdue)
+        elif is_overdue:
+            self._demote("they may promote a replica")
 
-    def _reason_to_demote(self, spec: SentinelConfig, now: float) -> str:
-        """Return why the isolated server must stop accepting writes, or "" if the tiebreaker lets it continue."""
-        if not uses_tiebreaker(spec, self._group.dns.locations):
-            return "they may promote a replica"
+    def _break_tie(self, spec: SentinelConfig, began_at: float, *, is_overdue: bool) -> None:
+        """Demote the isolated server if the API server names a successor, or has been unreachable for as long."""
+        sent_at = self._clock.now()
         env = self._local.environment
         path = slice_path(env.namespace, primary_service_name(env.instance))
         try:
             selected = pods_in(self._local.api().with_timeout(API_TIMEOUT_S).find(path) or {})
         except KubeError:
             if self._without_api_since is None:
-                self._without_api_since = now
-            return "so is the API server" if now - self._without_api_since >= isolation_limit_s(spec) else ""
+                self._without_api_since = began_at
+            elif sent_at - self._without_api_since >= isolation_limit_s(spec):
+                self._demote("so is the API server")
+            return
         self._without_api_since = None
-        has_successor = bool(selected) and env.pod not in selected
-        return f"the primary Service selects {selected[0]}" if has_successor else ""
+        # Right after a promotion, the Service still selects the predecessor.
+        if is_overdue and selected and env.pod not in selected:
+            self._demote(f"the primary Service selects {selected[0]}")
 
     def _record_full_syncs(self, state: ServerState) -> None:
         """Record since when each replica has needed a full sync, through all of its failed attempts."""

@@ -31,8 +31,12 @@ LINK_IDLE_S = 2
 """Seconds without data after which a replica may be cut off. Each Sentinel's hello is replicated that often."""
 MIN_DOWN_AFTER_MS = 5000
 """The shortest `down-after-milliseconds` within which a replica can detect its isolation and block its promotion."""
-MAX_MISSED_S = 30.0
-"""Seconds of writes that a replica may lack and still replace a Ready primary. A failover takes less."""
+FAILOVER_S = 25.0
+"""Seconds beyond `down-after-milliseconds` in which a replica may replace a Ready primary, even after a split vote."""
+CONFIRMED_AFTER_S = 3.0
+"""Seconds after which a block is due to an isolation, rather than to a failed request."""
+RELEASE_AFTER_S = 10.0
+"""Seconds for which the primary must then appear to be down. A busy one can do so for a moment."""
 SOURCE = "sentinels"
 
 
@@ -70,6 +74,8 @@ class PromotionBlock:
         self._sentinels = sentinels
         self._clock = clock
         self._received_at = -math.inf
+        self._blocked_at = -math.inf
+        self._justified_at = -math.inf
         self.is_active = False
 
     def check(self, state: ServerState) -> None:
@@ -93,20 +99,34 @@ class PromotionBlock:
             return False
         status = self._group.peers.query([primary], PEER_TIMEOUT_S).get(primary)
         if status is None:
-            return self._may_serve_unseen(primary)
-        # When a partition ends, the Sentinels flag the primary as down for a little longer, so wait for the link.
-        return self.is_active and status.is_primary
+            may_serve = self._may_serve_unseen(primary, spec)
+        elif status.held:
+            return False
+        else:
+            # When a partition ends, the Sentinels flag the primary as down for a little longer, so wait for the link.
+            may_serve = self.is_active and status.is_primary
+        now = self._clock.now()
+        if not may_serve:
+            return self._is_confirmed and now - self._justified_at < RELEASE_AFTER_S
+        if not self.is_active:
+            self._blocked_at = now
+        self._justified_at = now
+        return True
 
-    def _may_serve_unseen(self, primary: Member) -> bool:
-        """Return whether the API server is unreachable too, or reports a long unreachable primary as Ready."""
+    @property
+    def _is_confirmed(self) -> bool:
+        return self.is_active and self._justified_at - self._blocked_at >= CONFIRMED_AFTER_S
+
+    def _may_serve_unseen(self, primary: Member, spec: SentinelConfig) -> bool:
+        """Return whether the API server is unreachable too, or reports as Ready a primary that has served alone."""
         env = self._local.environment
         path = path_of("v1", "pods", env.namespace, pod_name(env.instance, primary))
         try:
             pod = self._local.api().with_timeout(API_TIMEOUT_S).find(path)
         except KubeError:
             return True
-        is_outdated = self._clock.now() - self._received_at > MAX_MISSED_S
-        return is_outdated and pod is not None and is_ready(pod)
+        is_outdated = self._clock.now() - self._received_at > spec.down_after_ms / 1000 + FAILOVER_S
+        return (is_outdated or self._is_confirmed) and pod is not None and is_ready(pod)
 
     def _block(self) -> None:
         try:

@@ -42,6 +42,7 @@ class Partition:
     without_api: range = range(0)
     service_moves_at: int = 60
     primary_is_ready: bool = False
+    unready: range = range(0)
 
     def _fence(self) -> tuple[IsolationFence, Mock, Mock, Mock]:
         clock, api = Mock(), Mock()
@@ -63,7 +64,8 @@ class Partition:
         if second in self.without_api:
             raise ApiUnreachableError("timed out")
         if "/pods/" in path:
-            return {"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": str(self.primary_is_ready)}]}}
+            is_ready = self.primary_is_ready and second not in self.unready
+            return {"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": str(is_ready)}]}}
         return {"endpoints": [{"targetRef": {"name": "me" if second < self.service_moves_at else "second"}}]}
 
     def blocked_seconds(self) -> list[int]:
@@ -141,7 +143,17 @@ ISOLATED = Partition(nodes=TWO_NODES, without_api=range(60))
 REPLICA_CASES = {
     "its node is isolated": (ISOLATED, range(2, 50)),
     "the API server returns first": (replace(ISOLATED, without_api=range(40), primary_is_ready=True), range(2, 50)),
-    "the primary was lost in an API outage": (replace(ISOLATED, without_api=range(40)), range(2, 40)),
+    "the primary was lost in an API outage": (replace(ISOLATED, without_api=range(20)), range(2, 29)),
+    "a short isolation": (replace(ISOLATED, without_api=range(10), primary_is_ready=True), range(2, 50)),
+    "a busy primary fails a probe": (
+        replace(ISOLATED, without_api=range(20), primary_is_ready=True, unready=range(20, 26)),
+        range(2, 50),
+    ),
+    "a failed request delays no failover": (
+        replace(ISOLATED, without_api=range(4), primary_is_ready=True, unready=range(30, 60)),
+        range(2, 4),
+    ),
+    "slower Sentinels": (Partition(nodes=TWO_NODES, primary_is_ready=True, down_after_ms=30_000), ()),
     "the server crashed in an API outage": (replace(ISOLATED, agents={SECOND: MemberStatus(SECOND)}), ()),
     "an idle primary in an API outage": (replace(ISOLATED, agents={SECOND: MemberStatus(SECOND, ProcessState.UP)}), ()),
     "spread Sentinels need no API server": (replace(ISOLATED, nodes=SPREAD), ()),
@@ -154,3 +166,12 @@ REPLICA_CASES = {
 def test_replica_blocks_its_promotion_only_if_the_primary_may_be_serving(case: str) -> None:
     partition, expected = REPLICA_CASES[case]
     assert partition.blocked_seconds() == list(expected)
+
+
+def test_one_stalled_check_does_not_demote() -> None:
+    fence, local, sentinels, clock = ISOLATED._fence()
+    clock.now.side_effect = range(0, 60, 5)
+    sentinels.queried_since.return_value = quorum_from()
+    with patch.object(isolation, "demote") as demote, patch.object(isolation, "PodEvents"):
+        fence.check(local.monitor.set_phase(ServerPhase.SERVING, info=b"role:master"))
+    assert not demote.called
