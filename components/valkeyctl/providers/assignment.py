@@ -211,6 +211,8 @@ class AssignmentProvider(Provider):
         if not (query.moving or may_need_repair):
             return None
         observed = read_drift_with_timeout(topology, query)
+        if observed.problem and may_be_transformed(change.new, query):
+            return replace(observed, rollout=(UNKNOWN_ROLLOUT, *(refreshed.rollout if refreshed else ())))
         if observed.problem and refreshed is not None:
             # A lost Kubernetes node causes that timeout, and the refresh has found the Pods to replace.
             return replace(observed, plan=refreshed.plan, rollout=refreshed.rollout)

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 import pulumi
 
 from valkeyctl.kube.records.serialization import decode, encode
-from valkeyctl.operations.observe.pending import PlannedTemplate, template_digest
+from valkeyctl.operations.observe.pending import PlannedTemplate
 from valkeyctl.providers.base import Props
 from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 from valkeyctl.providers.run import Request
@@ -47,7 +47,7 @@ async def _planned(workload: Workload) -> PlannedTemplate:
     spec = (await state_of(workload.spec)).value
     if not (metadata and spec and metadata.get("generation")):
         return PlannedTemplate()
-    return PlannedTemplate(int(metadata["generation"]), template_digest(spec["template"]))
+    return PlannedTemplate.of(int(metadata["generation"]), spec["template"])
 
 
 def take_templates(news: Props, request: Request) -> Props:

@@ -25,6 +25,7 @@ from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedEr
 from valkeyctl.operations.steps.rollout import surge
 from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.execute import ClusterRollout, GroupRollout
+from valkeyctl.operations.steps.updater import Observation
 
 NEW = "r2"
 #: In a cluster, shard 0 has this key.
@@ -187,13 +188,18 @@ def test_extra_copy_is_deleted_if_it_has_the_quota_of_a_member(instance: Instanc
 
 
 @pytest.mark.usefixtures("one_run")
-def test_preview_names_the_rollout_of_a_transform(instance: Instance, capsys: pytest.CaptureFixture[str]) -> None:
+def test_preview_names_the_rollout_of_a_transform(
+    instance: Instance, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def preview(**planned: object) -> str:
         inputs = instance.inputs(GOOD, planned_templates={"sessions-s0": planned})
         return "\n".join(instance.env.preview(capsys, **inputs))
 
     assert "replace Pods: s0-1, then switch over" in preview(generation=99, digest="other")
     assert "Pods may be replaced" in preview()
+    timed_out = Mock(return_value=Observation(up_to_date=False, problem="timed out"))
+    monkeypatch.setattr("valkeyctl.providers.assignment.read_drift_with_timeout", timed_out)
+    assert "Pods may be replaced" in preview(generation=99, digest="other")
 
 
 def test_required_copy_without_room_replaces_no_pod(instance: Instance) -> None:

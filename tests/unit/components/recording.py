@@ -98,7 +98,7 @@ class Engine(mocks.Mocks):
     def new_resource(self, args: mocks.MockResourceArgs) -> tuple[str, dict[str, Any]]:
         outputs = dict(args.inputs)
         if args.typ.startswith("kubernetes:") and "spec" in outputs:
-            outputs["spec"] = {}  # No component reads it, and the SDK is slow to convert it into output classes.
+            outputs["spec"] = {}  # The SDK is slow to convert it, and without a generation no component uses it.
         if args.typ.endswith(":SlotAssignment"):
             outputs |= {"phase": "Ready", "layout": {"s0": "0-16383"}, "server_version": "9.1.2"}
         if args.typ.endswith(":PrimaryAssignment"):

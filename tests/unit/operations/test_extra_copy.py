@@ -119,17 +119,26 @@ def test_preflight_keeps_the_extra_copy_until_an_update_has_removed_it(api: Api,
     assert not provider.diff("id", provider.read("id", resumed).outs or {}, later).changes
 
 
-@pytest.mark.parametrize(("hard_mib", "fits"), [(767, False), (768, True)])
-def test_copy_needs_quota_beside_the_larger_members(api: Api, fake: FakeApi, hard_mib: int, *, fits: bool) -> None:
+@pytest.mark.parametrize(
+    ("old_mib", "admitted_mib", "new_mib", "needed_mib"),
+    [(128, 128, 256, 768), (512, 128, 512, 384), (512, 512, 256, 1280)],
+    ids=["larger", "lowered on admission", "smaller"],
+)
+def test_copy_needs_quota_for_the_peak(
+    api: Api, fake: FakeApi, old_mib: int, admitted_mib: int, new_mib: int, needed_mib: int
+) -> None:
     statefulset = pod_builders.workload(0)
-    pods = [pod_builders.pod(0, ordinal) for ordinal in range(2)]
-    for manifest in (statefulset["spec"]["template"], *pods):
-        pod_builders.with_memory_limit(manifest, spec=None, actual="128Mi")
+    pod_builders.with_memory_limit(statefulset["spec"]["template"], spec=None, actual=f"{old_mib}Mi")
     fake.put(f"{pod_builders.SETS}/sessions-s0", statefulset)
-    for manifest in pods:
-        pod_builders.store(fake, manifest)
-    status = {"hard": {"limits.memory": f"{hard_mib}Mi"}, "used": {"limits.memory": "256Mi"}}
-    fake.put(f"{NAMESPACE}/resourcequotas/team", {"spec": {}, "status": status})
-    desired = replace(DESIRED, workload_revision="r2", size={"limits": {"memory": "256Mi"}})
-    obstacle = surge.find_obstacle(desired, MemberDiscovery(api, "valkey", "sessions"), [OUTDATED])
-    assert not obstacle if fits else "needs 768Mi of limits.memory" in obstacle
+    fake.put("/apis/apps/v1/namespaces/valkey/controllerrevisions/r1", {"data": statefulset})
+    for manifest in (pod_builders.pod(0, 0), pod_builders.pod(0, 1)):
+        pod_builders.store(fake, pod_builders.with_memory_limit(manifest, spec=None, actual=f"{admitted_mib}Mi"))
+    desired = replace(DESIRED, workload_revision="r2", size={"limits": {"memory": f"{new_mib}Mi"}})
+
+    def obstacle(hard_mib: int) -> str:
+        status = {"hard": {"limits.memory": f"{hard_mib}Mi"}, "used": {"limits.memory": f"{2 * admitted_mib}Mi"}}
+        fake.put(f"{NAMESPACE}/resourcequotas/team", {"spec": {}, "status": status})
+        return surge.find_obstacle(desired, MemberDiscovery(api, "valkey", "sessions"), [OUTDATED])
+
+    assert not obstacle(needed_mib)
+    assert f"needs {needed_mib}Mi of limits.memory" in obstacle(needed_mib - 1)

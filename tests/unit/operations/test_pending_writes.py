@@ -3,7 +3,7 @@
 import pulumi_kubernetes as kubernetes
 import pytest
 
-from tests.unit.components.recording import declare, record
+from tests.unit.components.recording import Engine, declare, record
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import SETS, pod, store, workload
 from valkeyctl.dataplane.model import Member
@@ -14,18 +14,19 @@ from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.operations.observe.pending import PendingWrites, PlannedTemplate, template_digest
 
 
-def test_digest_is_the_same_in_the_format_of_the_sdk() -> None:
+def test_digest_is_the_same_in_the_format_of_the_sdk(monkeypatch: pytest.MonkeyPatch) -> None:
     specs = [one.inputs["spec"] for one in declare("failover") if one.kind == "StatefulSet"]
-    digests: list[str] = []
+    digests: list[PlannedTemplate] = []
 
     def program() -> None:
         for index, spec in enumerate(specs):
             written = kubernetes.apps.v1.StatefulSet(str(index), spec=spec)
-            written.spec.apply(lambda output: digests.append(template_digest(output["template"])))
+            written.spec.apply(lambda output: digests.append(PlannedTemplate.of(1, output["template"])))
 
+    monkeypatch.setattr(Engine, "new_resource", lambda _, args: (args.name, args.inputs))
     record(program)
     assert len(specs) == 2
-    assert set(digests) == {template_digest(spec["template"]) for spec in specs}
+    assert set(digests) == {PlannedTemplate.of(1, spec["template"]) for spec in specs}
 
 
 @pytest.mark.parametrize(
@@ -53,3 +54,10 @@ def test_pending_template_makes_the_pods_outdated(
     assert state.outdated is is_outdated
     assert not pending.has_unknown_template(discovery), "a new shard has no Pod to replace"
     assert PendingWrites("r1", {"sessions-s0": PlannedTemplate()}).has_unknown_template(discovery)
+
+
+def test_other_resources_are_no_transform() -> None:
+    programs = (declare("replica", resources={"limits": {"memory": limit}}) for limit in ("256Mi", "8Gi"))
+    old, new = (program["StatefulSet sessions-s0"].inputs["spec"]["template"] for program in programs)
+    assert template_digest(old) != template_digest(new)
+    assert template_digest(old, with_size=False) == template_digest(new, with_size=False)

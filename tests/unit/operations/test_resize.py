@@ -26,14 +26,14 @@ from valkeyctl.kube.pods.resize import ResizePhase, announce_memory_limits, resi
 from valkeyctl.kube.pods.size import in_whole_bytes, server_container, server_status
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, VolumeChange, read_pod_states
 from valkeyctl.kube.pods.volumes import claims_path
-from valkeyctl.operations.apply.fallback import check_fallback
+from valkeyctl.operations.apply.fallback import check_fallback, was_foreseen
 from valkeyctl.operations.check.immutable import refuse_unsafe
 from valkeyctl.operations.inputs.change import Change, PodTemplate, parse_preflight
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.observe import surge
 from valkeyctl.operations.observe.instance import observe_pods
 from valkeyctl.operations.observe.limits import read_limits
-from valkeyctl.operations.observe.pending import PendingWrites
+from valkeyctl.operations.observe.pending import PendingWrites, PlannedTemplate
 from valkeyctl.operations.observe.resize import ResizePlan, in_rounds, plan_resize
 from valkeyctl.operations.observe.servers import ServerMemory
 from valkeyctl.operations.plan.update import plan_update
@@ -386,3 +386,20 @@ def test_limit_that_admission_has_lowered_is_not_raised_for_a_rollout(world: Wor
         manifest["metadata"]["annotations"][REVISION_ANNOTATION] = "other+256"
         server_status(manifest)["resources"] = {"limits": {"memory": "128Mi"}}
     assert "resize" not in observe(world, 256)[0]
+
+
+@pytest.mark.parametrize("transformed", ["", "labels", "annotations"])
+def test_transform_turns_a_resize_into_a_rollout_also_in_the_preview(world: World, transformed: str) -> None:
+    world.declare(128)
+    planned = deepcopy(world.fake.objects[f"{SETS}/sessions-s0"])
+    if transformed:
+        planned["spec"]["template"]["metadata"][transformed]["team"] = "a"
+    desired = AssignmentInputs(replicas=1, workload_revision=world.revision)
+    desired = replace(desired, size={"requests": {"memory": "128Mi"}, "limits": {"memory": "128Mi"}})
+    pending = PendingWrites(world.revision, {"sessions-s0": PlannedTemplate.of(1, planned["spec"]["template"])})
+    world.declare(256)
+    previewed = observe_pods(desired, world.discovery, pending, surge=0, formed=True).state
+    world.fake.put(f"{SETS}/sessions-s0", planned)
+    applied = observe_pods(desired, world.discovery, PendingWrites(), surge=0, formed=True).state
+    assert previewed.resizable == applied.resizable == set(() if transformed else MEMBERS)
+    assert not any(was_foreseen(state, "base+128") for state in applied.pods), "a surge must check its PVCs itself"

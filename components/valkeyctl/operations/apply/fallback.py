@@ -7,6 +7,7 @@ from collections.abc import Collection
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.size import differs_only_in_size
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.pods.workloads import name_of, storage_of, template_of
@@ -18,6 +19,12 @@ from valkeyctl.operations.steps.pods.trial import Trial, replica_pod, run_at_onc
 from valkeyctl.operations.steps.rollout.surge import refuse_retained_claims
 
 _REVERT = "or revert the change. Until then, a Pod that is recreated gets the new template."
+
+
+def was_foreseen(pod: PodState, revision: str) -> bool:
+    """Return whether `Preflight` knew of this Pod's replacement. It sees no transform and no failed resize. Pure."""
+    has_other_base = pod.exists and pod.revision != revision and not differs_only_in_size(pod.revision, revision)
+    return has_other_base or pod.volume_change is not None
 
 
 def check_fallback(

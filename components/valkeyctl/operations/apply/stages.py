@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import BlockedError, MigrationRefusedError
-from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.model import pod_name
 from valkeyctl.kube.pods.state import PodState, read_pod_states
-from valkeyctl.operations.apply.fallback import check_fallback
+from valkeyctl.operations.apply.fallback import check_fallback, was_foreseen
 from valkeyctl.operations.apply.publication import ActiveSpec, await_aofs
 from valkeyctl.operations.inputs.props import ExtraCopyMode
 from valkeyctl.operations.observe.instance import ObservedPods, observe_pods
@@ -62,7 +62,6 @@ class StageRunner:
         self._desired = desired
         self._context = context
         self._history = History()
-        self._resized = set[Member]()
         self._has_warned = False
         surge = read_surge(context.api, desired.ref, desired.replicas, context.previous)
         self.active = ActiveSpec(topology, Shape(surge), context)
@@ -127,7 +126,6 @@ class StageRunner:
     def _resize(self, plan: ResizePlan) -> None:
         """Resize Pods in place. The next plan replaces those that stay outdated (ADR 33)."""
         updater = self.active.updater
-        self._resized = plan.updated
         if plan.updated:
             prepare_lower_limit(updater.session, self._context)
         with ConnectionPool(updater.session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
@@ -136,7 +134,8 @@ class StageRunner:
 
     def _surge(self, shape: Shape, pods: Sequence[PodState]) -> None:
         """Add temporary Pods. If an extra copy cannot start, remove all of them again."""
-        if self.active.desired.replicas == 0 and not any(map(self._was_foreseen, pods)):
+        is_checked = any(was_foreseen(pod, self._desired.workload_revision) for pod in pods)
+        if self.active.desired.replicas == 0 and not is_checked:
             check_fallback(self._desired, self._discovery, pods, self._context.engine)
             self._context.reporter.deadline.restart()
         extended = shape.of(self._desired)
@@ -151,11 +150,6 @@ class StageRunner:
                 reporter.record_steps(restore_replica_counts(self._discovery, base.desired.members), debug=True)
                 raise
         self._publish(shape)
-
-    def _was_foreseen(self, pod: PodState) -> bool:
-        """Return whether `Preflight` expected this Pod's replacement. It sees no transform and no failed resize."""
-        has_old_revision = pod.exists and pod.revision != self._desired.workload_revision
-        return pod.volume_change is not None or (has_old_revision and pod.member not in self._resized)
 
     def _replace(self, shape: Shape) -> None:
         active = self._publish(shape)

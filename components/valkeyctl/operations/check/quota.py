@@ -8,7 +8,8 @@ from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.operations.check.surge import required_surge
 from valkeyctl.operations.check.volumes import replaced_claims
 from valkeyctl.operations.inputs.change import Change
-from valkeyctl.operations.observe.quota import find_shortfall, usage_of
+from valkeyctl.operations.observe.quota import as_admitted, find_shortfall, usage_of
+from valkeyctl.operations.plan.model import Shape
 
 
 def refuse_growth_beyond_quota(change: Change) -> None:
@@ -21,8 +22,8 @@ def refuse_growth_beyond_quota(change: Change) -> None:
     if new.paused or not new.pod_templates:
         return
     surge = required_surge(change)
-    count = (new.shards or 1) * (1 + new.replicas + surge)
-    adds_pods = count > (old.shards or 1) * (1 + old.replicas)
+    peak = Shape(surge).of(new.desired)
+    adds_pods = len(peak.members) > (old.shards or 1) * (1 + old.replicas)
     replaces_volumes = bool(replaced_claims(change))
     may_grow = adds_pods or replaces_volumes or old.workload_revision != new.workload_revision
     if not may_grow or not (pods := new.discovery.pods()):
@@ -31,11 +32,9 @@ def refuse_growth_beyond_quota(change: Change) -> None:
     sizes = {name: claim.size for name, claim in claims.items()}
     members = [usage_of(pod["spec"], sizes.get(claim_name(pod["metadata"]["name"]), "")) for pod in pods]
     wanted = usage_of(new.pod_templates[0].template["spec"], new.storage.size if replaces_volumes else "")
-    # A Pod that is smaller than an unchanged template was resized on admission, and its successor will be too.
     before = usage_of(old.pod_templates[0].template["spec"] if old.pod_templates else {})
-    unchanged = {key: min(amount, members[0].get(key, amount)) for key, amount in wanted.items() & before.items()}
     try:
-        shortfall = find_shortfall(new.api, new.namespace, members, {**wanted, **unchanged}, count)
+        shortfall = find_shortfall(new.discovery, members, as_admitted(wanted, before, members[0]), peak)
     except ApiForbiddenError as error:
         change.engine.warn(f"skipped the check that the Pods fit into the ResourceQuotas: {error.cause}")
         return

@@ -12,9 +12,10 @@ from fractions import Fraction
 from typing import NamedTuple
 
 from valkeyctl.dataplane.memory_budget import MIB
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.quantity import quantity
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.records.desired_state import DesiredState
 
 Usage = Mapping[tuple[str, str], Fraction]
 """What one member counts toward a quota, by container and by a resource name such as `limits.memory`."""
@@ -30,14 +31,31 @@ class Shortfall(NamedTuple):
     cause: str
 
 
-def find_shortfall(api: Api, namespace: str, members: Sequence[Usage], wanted: Usage, count: int) -> Shortfall | None:
-    """Return the first quota without room for `count` Pods of the `wanted` size in place of the existing `members`.
+def as_admitted(wanted: Usage, before: Usage, pod: Usage) -> Usage:
+    """Return what a Pod of the `wanted` template will use, given a `pod` of the template `before`. Pure.
 
-    Sends no request unless that takes more room. Raises ApiForbiddenError or another KubeError.
+    Admission adds what a template lacks, such as the defaults of a LimitRange, and lowers an unchanged value again.
     """
-    # Admission adds what the template lacks, such as the defaults of a LimitRange.
-    wanted = {**next(iter(members), {}), **wanted}
+    unchanged = {key: min(amount, pod.get(key, amount)) for key, amount in wanted.items() & before.items()}
+    return {**pod, **wanted, **unchanged}
+
+
+def find_shortfall(
+    discovery: MemberDiscovery, members: Sequence[Usage], wanted: Usage, peak: DesiredState
+) -> Shortfall | None:
+    """Return the first quota without room for the Pods of `peak` in the `wanted` size, in place of `members`.
+
+    A surge must also fit beside the old Pods, including those of shards that leave. Reads no quota unless the Pods
+    take more room. Raises ApiForbiddenError or another KubeError.
+    """
+    api = discovery.api
+    namespace = discovery.namespace
+    count = len(peak.members)
     growth = {name: count * _total([wanted], name) - _total(members, name) for _, name in wanted}
+    if peak.temporary_members:
+        existing = filter(None, map(discovery.member_of, discovery.pods()))
+        missing = count - sum(member.shard < peak.shards for member in existing)
+        growth = {name: max(amount, missing * _total([wanted], name)) for name, amount in growth.items()}
     if not any(amount > 0 for amount in growth.values()):
         return None
     for quota in filter(_is_enforced, api.items(path_of("v1", "resourcequotas", namespace))):

@@ -29,6 +29,7 @@ from valkeyctl.kube.pods.size import (
 from valkeyctl.kube.pods.state import NODE_LOST, PodState
 from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
 from valkeyctl.operations.observe.limits import format_limit, is_lower, limits_of
+from valkeyctl.operations.observe.pending import template_digest
 from valkeyctl.operations.observe.servers import ServerMemory
 from valkeyctl.operations.plan.rollout_model import Pods
 
@@ -163,7 +164,7 @@ def plan_resize(discovery: MemberDiscovery, pods: Iterable[PodState], revision: 
         pod = resize.pod
         origin = resize.manifest["metadata"]["labels"].get(CONTROLLER_REVISION_LABEL, "")
         if origin not in by_origin:
-            by_origin[origin] = _find_obstacle(discovery.api, resize, origin)
+            by_origin[origin] = _find_obstacle(discovery.api, resize)
         if by_origin[origin]:
             obstacles[pod.member] = by_origin[origin]
         else:
@@ -171,14 +172,20 @@ def plan_resize(discovery: MemberDiscovery, pods: Iterable[PodState], revision: 
     return ResizePlan(resizes, obstacles)
 
 
-def _find_obstacle(api: Api, resize: Resize, origin: str) -> str:
-    """Return why the Pods of the ControllerRevision `origin` cannot be resized, or ""."""
+def read_original_template(api: Api, pod: Object) -> Object:
+    """Return the template from which a StatefulSet created the Pod. Raises ApiNotFoundError or another KubeError."""
+    origin = pod["metadata"]["labels"].get(CONTROLLER_REVISION_LABEL, "unknown")
+    return template_of(api.get(path_of("apps/v1", "controllerrevisions", pod["metadata"]["namespace"], origin))["data"])
+
+
+def _find_obstacle(api: Api, resize: Resize) -> str:
+    """Return why this Pod and the others of its ControllerRevision cannot be resized, or ""."""
     if resize.pod.workload_kind is WorkloadKind.DEPLOYMENT:
         return "a Deployment would recreate a lost Pod with its former size"
     if _needs_restart(resize.manifest):
         return "a `resizePolicy` or a `resourceFieldRef` requires the restart of a container"
     try:
-        original = template_of(api.get(path_of("apps/v1", "controllerrevisions", resize.pod.namespace, origin))["data"])
+        original = read_original_template(api, resize.manifest)
     except ApiForbiddenError:
         return "the deployer needs `get` on `controllerrevisions.apps` and `patch` on `pods/resize`"
     except ApiNotFoundError:
@@ -189,7 +196,8 @@ def _find_obstacle(api: Api, resize: Resize, origin: str) -> str:
 def _template_obstacle(original: Object, resize: Resize) -> str:
     """Compare the template that the Pod has with the new one. The revisions do not show a manual edit."""
     before, after = (without_size(template) for template in (original, template_of(resize.workload)))
-    if before["spec"] != after["spec"] or before["metadata"].get("labels") != after["metadata"].get("labels"):
+    old_metadata, new_metadata = (template_digest(one["metadata"], with_size=False) for one in (before, after))
+    if before["spec"] != after["spec"] or old_metadata != new_metadata:
         return "the StatefulSet's template differs in more than the size"
     # Kubernetes cannot remove a value, so a resize that adds one could not be reverted.
     if names := amounts_of(size_of(server_container(original))).keys() ^ amounts_of(resize.size).keys():

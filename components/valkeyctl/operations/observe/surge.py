@@ -9,7 +9,7 @@ from copy import deepcopy
 from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiForbiddenError, SecretMissingError
+from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError, SecretMissingError
 from valkeyctl.kube.labels import (
     WorkloadKind,
     pod_host,
@@ -24,7 +24,9 @@ from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef
 from valkeyctl.operations.inputs.session import read_published_state
-from valkeyctl.operations.observe.quota import find_shortfall, usage_of
+from valkeyctl.operations.observe.quota import as_admitted, find_shortfall, usage_of
+from valkeyctl.operations.observe.resize import read_original_template
+from valkeyctl.operations.plan.model import Shape
 
 
 def read_surge(api: Api, ref: InstanceRef, replicas: int, status: InstanceStatus | None) -> int:
@@ -74,10 +76,13 @@ def _quota_obstacle(desired: AssignmentInputs, discovery: MemberDiscovery) -> st
     template = deepcopy(template_of(min(discovery.workloads(), key=name_of, default={})))
     if revision_of(template) != desired.workload_revision:
         server_container(template)["resources"] = desired.size
-    members = [usage_of(pod["spec"]) for pod in discovery.pods()]
-    wanted = usage_of(template.get("spec", {}))
-    count = desired.shards * (1 + EXTRA_ORDINAL)
-    with suppress(ApiForbiddenError):  # The Pods then find out.
-        if shortfall := find_shortfall(discovery.api, desired.namespace, members, wanted, count):
+    if not (pods := discovery.pods()):
+        return ""
+    members = [usage_of(pod["spec"]) for pod in pods]
+    peak = Shape(EXTRA_ORDINAL - desired.replicas).of(desired)
+    with suppress(ApiForbiddenError, ApiNotFoundError):  # The Pods then find out.
+        before = usage_of(read_original_template(discovery.api, pods[0])["spec"])
+        wanted = as_admitted(usage_of(template.get("spec", {})), before, members[0])
+        if shortfall := find_shortfall(discovery, members, wanted, peak):
             return f"ResourceQuota {shortfall.quota} has no room: {shortfall.cause}"
     return ""
