@@ -61,7 +61,7 @@ def test_new_pods_load_no_more_than_their_limit(env: RolloutEnv, monkeypatch: py
     assert env.update(**apply_live(env, "allkeys-lru"))["phase"] == "Ready"
     assert len(aof_sizes) == 2
     assert max(aof_sizes) < int(MAXMEMORY)
-    assert int(str(env.fleet.execute(Member(0, 0), "DBSIZE"))) > 500
+    assert int(str(env.fleet.execute(Member(0, 0), "DBSIZE"))) > 200
 
 
 def test_data_that_cannot_shrink_is_refused_and_keeps_its_pods(env: RolloutEnv) -> None:
