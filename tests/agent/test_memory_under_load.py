@@ -22,7 +22,7 @@ from tests.agent.topologies import MANUAL, formed_group
 from tests.dataplane.cluster_helpers import spec_of
 from tests.integration.backup.instances import loaded
 from tests.passwords import SYSTEM_PASSWORDS
-from valkeyctl.agent.memory.state import MAX_WAIT_S
+from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import Reporter
@@ -71,7 +71,9 @@ def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: s
             eventually(lambda: "state=wait_bgsave" in str(pods.execute(FIRST, "INFO", "replication")), pods)
             time.sleep(1)
             assert not stats(pods)["rdb_bgsave_in_progress"], "the third sync is delayed"
-        assert_no_stall(waits)
+        # Memory can run short before the first fork shows its speed.
+        assert max(waits.seconds) < PROGRESS_S + 0.5
+        assert primary.log().count("delaying writes") <= 1
         assert "reverted a manual change" not in primary.log()
         assert stats(pods, SECOND)["master_link_status"] == "up"
         link.bytes_per_s = 0

@@ -14,7 +14,7 @@ from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.slow_link import limit_ingress
 from tests.e2e.journeys.commands import status
-from valkeyctl.agent.memory.state import MAX_WAIT_S
+from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S
 from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
 
 TIMEOUT_S = 120
@@ -64,7 +64,8 @@ def test_two_replicas_roll_out_under_load_and_a_slow_one_holds_up_no_write(sandb
         )
     print("slow link:", flood)  # noqa: T201
     assert (flood.errors, cache.restarts()) == ({}, 0)
-    assert max(rollout.gap_s, flood.gap_s) < MAX_GAP_S
+    assert rollout.gap_s < MAX_GAP_S
+    assert flood.gap_s < PROGRESS_S + 0.5
 
 
 def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
