@@ -52,8 +52,10 @@ class ScaleOut:
         return cluster_helpers.key_in(SlotSet.of([self.slot]), number)
 
     def set_limit(self, limit: int) -> None:
+        """Apply the directives of a limit. At `LIMIT`, the default `maxmemory` would not hold the keys."""
+        budget = MemoryBudget.crowded(limit) if limit == LIMIT else MemoryBudget(limit)
         for member in self.fleet.directory():
-            for name, value in MemoryBudget(limit).directives().items():
+            for name, value in budget.directives().items():
                 self.fleet.execute(member, "CONFIG", "SET", name, value)
 
     def push(self, size_mib: int, *, key: str = "", element_bytes: int = 1024) -> None:

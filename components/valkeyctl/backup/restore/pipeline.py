@@ -104,7 +104,7 @@ class Pipeline:
     def _require_overdraft(self) -> None:
         maxmemory = int(self._info["maxmemory"])
         # The copy fills the replication backlog, which may have been empty when the data fitted.
-        backlog = min(int(self._info["mem_replication_backlog"]), _DEFAULT_BACKLOG_BYTES, maxmemory // 10)
+        backlog = min(int(self._info["mem_replication_backlog"]), _DEFAULT_BACKLOG_BYTES, maxmemory // 6)
         if maxmemory - self._free_bytes - backlog > OVERDRAFT_RATIO * maxmemory:
             raise _full(self.connection.name, f"the data exceeds its `maxmemory` of {format_bytes(maxmemory)}")
 
