@@ -87,8 +87,7 @@ class MemoryBudget:
 
     @property
     def _default_maxmemory(self) -> int:
-        small = min(self.limit, _SMALL_LIMIT)
-        return (small * SMALL_PERCENT + (self.limit - small) * LARGE_PERCENT) // 100 + _extra_backlog(self.limit)
+        return _default_share(self.limit) + _extra_backlog(self.limit)
 
     @property
     def backlog(self) -> int:
@@ -159,14 +158,22 @@ class MemoryBudget:
         }
 
 
+def _default_share(limit: int) -> int:
+    small = min(limit, _SMALL_LIMIT)
+    return (small * SMALL_PERCENT + (limit - small) * LARGE_PERCENT) // 100
+
+
 def _extra_backlog(limit: int) -> int:
     return max(0, limit // 64 - _MIN_BACKLOG)
 
 
 def limit_for(maxmemory: int) -> int:
-    """Return a limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this."""
+    """Return a limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this.
+
+    The growth of the backlog does not count, because it holds no data.
+    """
     limits = range(_LIMIT_STEP, maxmemory * 100 // SMALL_PERCENT + 2 * _LIMIT_STEP, _LIMIT_STEP)
-    return limits[bisect_left(limits, maxmemory, key=lambda limit: MemoryBudget(limit).maxmemory)]
+    return limits[bisect_left(limits, maxmemory, key=_default_share)]
 
 
 def limit_for_fork(resident: int, maxmemory: int, *, copied: float, buffered: float) -> int:

@@ -175,7 +175,7 @@ def defaults() -> Iterator[str]:
             ),
             (
                 "`maxmemory`",
-                f"{SMALL_PERCENT}% of the limit's first GiB, {LARGE_PERCENT}% of the rest and the backlog above 10 MiB",
+                f"{SMALL_PERCENT}% of the limit's first GiB, {LARGE_PERCENT}% of the rest, plus backlog above 10 MiB",
                 "The remainder is for buffers, and for copy-on-write pages during a fork.",
             ),
             (

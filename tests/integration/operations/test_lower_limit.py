@@ -96,6 +96,8 @@ def test_only_the_upgrade_may_not_evict_keys(env: RolloutEnv) -> None:
     assert preview("0.4.0", former) == ""
     assert "will evict" in preview("0.4.0", default - MIB)
     assert "will evict" in preview("0.5.0", default)
+    env.fleet.execute(Member(0, 0), "FLUSHALL", "SYNC")
+    assert f"`maxmemory: {former}`" in preview("0.4.0", default)
 
 
 def test_limit_that_admission_lowered_in_the_template_is_prepared_only_once(env: RolloutEnv, fake: FakeApi) -> None:

@@ -124,6 +124,19 @@ def test_wait_ends_when_the_fork_stops_advancing() -> None:
     assert 4 < pause_s < 8
 
 
+def test_primary_waits_only_briefly_for_the_aof_buffer_of_a_replica() -> None:
+    stuck = reading(230, role="slave", mem_aof_buffer=20 * MIB)
+    assert decide(stuck, State()) == Pause(Cause.AOF_BUFFER, ANY)
+    assert decide(stuck, State(wait_left_s=MAX_WAIT_S - PROGRESS_S)) == Run()
+
+
+def test_fork_that_fails_by_itself_gets_no_new_bound() -> None:
+    member = Forker(reading(230, aof_rewrite_in_progress=1, aof_last_bgrewrite_status="err"), fork_s=8)
+    assert simulate(member, seconds=10) == [8]
+    member.pid, member.start = 2, 11
+    assert simulate(member, start=10) == [MAX_WAIT_S - 8]
+
+
 def test_wait_for_the_aof_buffer_is_bounded_too() -> None:
     assert decide(reading(230, mem_aof_buffer=20 * MIB), State(wait_left_s=0)) == Run()
 

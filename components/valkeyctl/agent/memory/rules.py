@@ -89,9 +89,11 @@ def decide(reading: Reading, state: State, *, is_fragmenting: bool = False) -> A
     if work is not None:
         return _pause_or_end(work, reading, state)
     is_aof_buffering = reading.is_near_limit and reading["mem_aof_buffer"] > reading.budget.reserve // 4
-    if state.may_wait and (is_aof_buffering or is_fragmenting):
+    # Neither cause reports progress, so a healthy primary waits no longer for a replica than for a blocked fork.
+    left_s = state.wait_left_s if reading.is_primary else state.wait_left_s - (MAX_WAIT_S - PROGRESS_S)
+    if left_s > 0 and (is_aof_buffering or is_fragmenting):
         cause = Cause.AOF_BUFFER if is_aof_buffering else Cause.FRAGMENTATION
-        return Pause(cause, min(state.wait_left_s, BRIEF_S))
+        return Pause(cause, min(left_s, BRIEF_S))
     needs_rewrite = _is_aof_filling_volume(reading) or _is_first_aof_postponed(reading)
     if needs_rewrite and reading.at - state.forked_at > RETRY_S:
         return Rewrite()

@@ -91,7 +91,9 @@ def observe(state: State, previous: Reading, reading: Reading) -> State:
     """Return the state after `reading`, which follows `previous`."""
     fork = _track_fork(state, previous, reading)
     is_new_fork = fork is not None and reading.usage.child != previous.usage.child
-    is_first_attempt = is_new_fork and not state.was_ended
+    last_status = "aof_last_bgrewrite_status" if reading["aof_rewrite_in_progress"] else "rdb_last_bgsave_status"
+    is_retry = state.was_ended or reading.info.get(last_status) == "err"
+    is_first_attempt = is_new_fork and not is_retry
     if state.is_pausing:
         state = replace(state, paused_at=reading.at, wait_left_s=state.wait_left_s - (reading.at - previous.at))
     elif is_first_attempt or reading.at - state.paused_at >= RETRY_S:

@@ -27,6 +27,10 @@ from valkeyctl.operations.observe.release import read_release
 from valkeyctl.operations.observe.servers import read_servers
 
 _NOT_CHECKED = "lower the memory without checking that the data fits: "
+_LOWER_DEFAULT = (
+    "lower `maxmemory` to the new default, which holds the current data. If the data can grow, as in a queue, add "
+    "`maxmemory: {}` to `config`"
+)
 _LOWER_DEFAULT_SINCE = "0.5"
 _UPGRADE_SHARE = 0.9
 """The share of the lower default that a server may use. The rest is for client buffers, and writes in the upgrade."""
@@ -76,6 +80,8 @@ def check_lower_memory(change: Change) -> None:
     measured = _measure(change)
     if _upgrade_lowers_default(change, old, new):
         refuse_lower_default(old, new, measured)
+        if old.maxmemory:
+            change.engine.log_planned(_LOWER_DEFAULT.format(old.maxmemory), warn=True)
     adds_shards = (change.new.shards or 1) > measured.shards
     if line := evaluate(new, measured.servers, measured.limits, adds_shards=adds_shards):
         change.engine.log_planned(line, warn=True)

@@ -170,6 +170,8 @@ class Need:
         if limit is None:
             return self.too_low
         now, later = (MemoryBudget(size).directives() for size in (limit, self.needed_limit))
+        # The replicas' buffer follows the limit even if `config` sets `maxmemory`.
+        now[OUTPUT_BUFFER_LIMIT] = MemoryBudget(limit, self.server.number(MAXMEMORY)).directives()[OUTPUT_BUFFER_LIMIT]
         return {
             name: need
             for name, need in self.too_low.items()
