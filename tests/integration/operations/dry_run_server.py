@@ -48,7 +48,8 @@ def real_server(version: str, folder: Path) -> Status:
 
 def _link_utilities(command: list[str], tools: Path) -> None:
     """Link the host's programs that `command` names into `tools`, except a Valkey that the host has installed."""
-    for word in set(re.findall(r"[\w-]+", " ".join(command))):
+    # The launchers of the unpacked servers call readlink.
+    for word in {"readlink", *re.findall(r"[\w-]+", " ".join(command))}:
         if not word.startswith(("valkey-", "redis-")) and (program := shutil.which(word)):
             (tools / word).symlink_to(program)
 

@@ -431,4 +431,4 @@ def test_advice_after_an_oom_kill_is_given_once(api: Api, fake: FakeApi, run: Ru
     fake.put(f"{PODS}/sessions-s0-0", with_memory_limit(killed, spec=256 * 2**20, actual="256Mi"))
     output = " ".join(run().output.lower().split())
     assert output.count("raise the memory limit") == 1
-    assert "384mi" in output
+    assert "512mi" in output

@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.components.manifests.validation import config_problems
 from tests.unit.components.recording import declare, declare_once
+from tests.unit.operations.changes import assignment
 from valkey_components.args.modules import bundle_warning
 from valkeyctl.operations.report.lines import describe_config_changes
 
@@ -53,7 +54,9 @@ def test_bundle_image_without_modules_gets_instructions() -> None:
 
 def test_preview_says_that_an_unloaded_module_must_have_no_keys() -> None:
     settings = {"settings": {"live": {"hz": "10"}}}
-    load, unload = describe_config_changes({**settings, "modules": [JSON]}, {**settings, "modules": [SEARCH]})
+    before = assignment({**settings, "modules": [JSON]})
+    after = assignment({**settings, "modules": [SEARCH]})
+    load, unload = describe_config_changes(before, after)
     assert load.endswith(f"load {SEARCH}")
     assert f"unload {JSON}: delete the module's keys first" in unload
 
