@@ -117,6 +117,7 @@ def test_stream_survives_a_timeout_and_a_ping_and_ends_with_the_close_frame() ->
         tunnel.settimeout(TIMEOUT_S)
         tunnel.sendall(b"x")
         assert (tunnel.recv(10), tunnel.recv(10)) == (b"ab", b"")
+        tunnel.sendall(b"")
         with pytest.raises(TunnelClosedError):
             tunnel.sendall(b"x")
 

@@ -91,7 +91,8 @@ class Tunnel:
 
     def sendall(self, data: bytes) -> None:
         """Send all of `data`. Raises TimeoutError or TunnelError."""
-        if self._ended:
+        # `TlsStream` flushes its empty buffer after each read, also after the one that finds the end of the stream.
+        if data and self._ended:
             raise TunnelClosedError(f"{_ERROR_PREFIX}: connection closed by peer")
         view = memoryview(data)
         for start in range(0, len(view), _CHUNK):
