@@ -200,7 +200,8 @@ def test_server_reports_every_valid_extreme_as_it_was_set(version: str, tmp_path
 @each_version
 def test_server_accepts_obsolete_directives(version: str, tmp_path: Path) -> None:
     for name in set(OBSOLETE_DIRECTIVES) - set(SETTINGS[version]):
-        assert config_error(version, directive(name, "no"), tmp_path) is None
+        value = "no" if name == "sanitize-dump-payload" else "1"  # Valkey 9.1.0 still validates that one.
+        assert config_error(version, directive(name, value), tmp_path) is None
 
 
 @each_version
