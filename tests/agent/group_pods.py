@@ -303,9 +303,9 @@ class GroupPods(Pods):
         """Send a command to a member's server, and retry if a demotion closes the connection."""
         return _retry_on_disconnect(partial(super().execute, member, *command))
 
-    def info(self, member: Member) -> dict[str, str]:
-        """Return the fields of a server's `INFO replication`."""
-        text = str(self.execute(member, "INFO", "replication"))
+    def info(self, member: Member, section: str = "replication") -> dict[str, str]:
+        """Return the fields of a section of a server's `INFO`."""
+        text = str(self.execute(member, "INFO", section))
         pairs = (line.partition(":") for line in text.splitlines())
         return {name: value for name, _, value in pairs}
 

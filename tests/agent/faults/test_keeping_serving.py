@@ -26,7 +26,7 @@ from tests.agent.group_sentinels import sentinel_group
 from tests.agent.lease_group import form
 from tests.agent.pods import NAMESPACE, eventually, silenced
 from tests.agent.reconnecting_client import writer
-from tests.agent.slow_replica import throttled_replica
+from tests.agent.slow_replica import Throttle, throttled_replica
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkey_components import ReplicaArgs
@@ -43,6 +43,7 @@ HOLD_S = 15.0
 DOWN_AFTER_MS = 5000
 SLOW_REPLY_S = 1.2
 IMPORT_MB, REPLICA_BYTES_PER_S = 90, 4_000_000
+VALUE_BYTES = 1000
 
 
 @contextmanager
@@ -89,18 +90,24 @@ def test_last_member_accepts_writes(version: str, survivor: Member) -> None:
 
 def test_import_that_outruns_both_replicas_is_accepted(version: str, tmp_path: Path) -> None:
     with default_cache(version) as (pods, _), ExitStack() as stack:
+        maxmemory = int(pods.info(FIRST, "memory")["maxmemory"])
+        pods.execute(FIRST, "DEBUG", "POPULATE", maxmemory // VALUE_BYTES, "cached", VALUE_BYTES)
+        throttles: list[Throttle] = []
         for member in (SECOND, THIRD):
             pods.kill_pod(member)
             folder = tmp_path / str(member)
             folder.mkdir()
             _, throttle = stack.enter_context(throttled_replica(pods.pods[FIRST], folder))
-            throttle.bytes_per_s = REPLICA_BYTES_PER_S
+            throttles.append(throttle)
         eventually(lambda: str(pods.info(FIRST)).count("state=online") == 2, pods)
+        for throttle in throttles:
+            throttle.bytes_per_s = REPLICA_BYTES_PER_S
+        assert int(pods.info(FIRST, "stats")["evicted_keys"]) > 0
         value = os.urandom(1_000_000)
         with pods.client(FIRST) as client:
             for number in range(IMPORT_MB):
                 client.set(f"imported:{number}", value)
-        assert "client_output_buffer_limit_disconnections:0" not in str(pods.execute(FIRST, "INFO", "stats"))
+        assert int(pods.info(FIRST, "stats")["client_output_buffer_limit_disconnections"]) > 0
         assert_keeps_accepting_writes(pods, FIRST)
 
 
@@ -141,7 +148,10 @@ def test_replica_on_an_isolated_node_is_promoted_only_with_the_api_server(versio
         with silenced((primary.agent, primary.container, sentinels.processes[0])):
             took_s = seconds_until(lambda: pods.info(SECOND)["slave_priority"] == "0", pods, FENCE_TIMEOUT_S)
             print(f"blocked after {took_s:.1f} s")  # noqa: T201
-            time.sleep(HOLD_S)
+            pods.pods[SECOND].kill_agent()
+            pods.pods[SECOND].start_agent()
+            for _ in Poll("the end of the partition", HOLD_S, 0.1):
+                assert pods.info(SECOND).get("slave_priority") == "0", pods.logs()
             assert pods.info(SECOND)["role"] == "slave", pods.logs()
             pods.fake.fault = lambda _method, _path: None
             # The Sentinels would retry only after two minutes, and the link is still reported as up.

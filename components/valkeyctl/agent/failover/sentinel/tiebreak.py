@@ -10,6 +10,8 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
 
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
 from valkeyctl.agent.local_member import LocalMember
@@ -61,11 +63,52 @@ def uses_tiebreaker(sentinels: SentinelConfig, locations: Mapping[str, Location]
     return max(counts, default=0) + unknown >= votes_for_failover(sentinels)
 
 
+class Primary(Enum):
+    """What a replica that receives no data can find out about its primary."""
+
+    EXITED = auto()
+    """Its agent holds the restart of the server."""
+    SERVING = auto()
+    """Its agent reports the primary role."""
+    READY = auto()
+    """Its agent is unreachable, and the API server reports its Pod as Ready."""
+    DOWN = auto()
+    """Its agent reports no primary, or is unreachable in a Pod that is not Ready."""
+    UNKNOWN = auto()
+    """Both its agent and the API server are unreachable."""
+
+
+@dataclass(frozen=True)
+class Block:
+    """The first and the latest time at which the primary may have been serving, in monotonic seconds."""
+
+    since: float
+    justified_at: float
+
+
+def next_block(block: Block | None, primary: Primary, now: float, *, is_outdated: bool) -> Block | None:
+    """Return the block that follows `block`, or None if the replica may be promoted. Pure.
+
+    `is_outdated` says that the replica has received no data for longer than a failover takes.
+    """
+    is_confirmed = block is not None and block.justified_at - block.since >= CONFIRMED_AFTER_S
+    has_served_alone = primary is Primary.READY and (is_outdated or is_confirmed)
+    # When a partition ends, the Sentinels flag the primary as down for a little longer, so wait for the link.
+    is_reconnecting = primary is Primary.SERVING and block is not None
+    if primary is Primary.UNKNOWN or has_served_alone or is_reconnecting:
+        return Block(since=block.since if block else now, justified_at=now)
+    if block is None or primary is Primary.EXITED:
+        return None
+    may_be_busy = is_confirmed and now - block.justified_at < RELEASE_AFTER_S
+    return block if may_be_busy else None
+
+
 class PromotionBlock:
     """The part that sets `replica-priority 0` while the primary may be serving without the local replica.
 
     Attributes:
-        is_active: Whether the priority must stay 0. `SentinelMode` restores it afterward. Any thread may read this.
+        is_active: Whether a priority of 0 must stay. `SentinelMode` restores it afterward. Any thread may read this.
+            It is true until the first check, because the previous agent process may have set the block.
     """
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, sentinels: SentinelSet, clock: Clock) -> None:
@@ -74,9 +117,8 @@ class PromotionBlock:
         self._sentinels = sentinels
         self._clock = clock
         self._received_at = -math.inf
-        self._blocked_at = -math.inf
-        self._justified_at = -math.inf
-        self.is_active = False
+        self._block: Block | None = None
+        self.is_active = True
 
     def check(self, state: ServerState) -> None:
         """Process a poll of the local server. Sends no request while that receives data. Idempotent; never raises."""
@@ -84,51 +126,41 @@ class PromotionBlock:
             return
         if state.is_primary or (state.linked and state.link_idle_s < LINK_IDLE_S):
             self._received_at = self._clock.now()
-            self.is_active = False
-            return
-        self.is_active = self._must_block()
+            self._block = None
+        else:
+            self._block = self._decide()
+        self.is_active = self._block is not None
         if self.is_active and state.is_candidate:
-            self._block()
+            self._clear_priority()
 
-    def _must_block(self) -> bool:
+    def _decide(self) -> Block | None:
         spec = self._sentinels.spec
         if spec is None or self._group.desired.has_source or not uses_tiebreaker(spec, self._group.dns.locations):
-            return False
-        primary = self._sentinels.reported_primary(self._sentinels.quorum) or self._group.last_upstream
-        if primary is None or primary == self._local.environment.member:
-            return False
-        status = self._group.peers.query([primary], PEER_TIMEOUT_S).get(primary)
-        if status is None:
-            may_serve = self._may_serve_unseen(primary, spec)
-        elif status.held:
-            return False
-        else:
-            # When a partition ends, the Sentinels flag the primary as down for a little longer, so wait for the link.
-            may_serve = self.is_active and status.is_primary
+            return None
+        member = self._sentinels.reported_primary(self._sentinels.quorum) or self._group.last_upstream
+        if member is None or member == self._local.environment.member:
+            return None
+        primary = self._observe(member)
         now = self._clock.now()
-        if not may_serve:
-            return self._is_confirmed and now - self._justified_at < RELEASE_AFTER_S
-        if not self.is_active:
-            self._blocked_at = now
-        self._justified_at = now
-        return True
+        is_outdated = now - self._received_at > spec.down_after_ms / 1000 + FAILOVER_S
+        return next_block(self._block, primary, now, is_outdated=is_outdated)
 
-    @property
-    def _is_confirmed(self) -> bool:
-        return self.is_active and self._justified_at - self._blocked_at >= CONFIRMED_AFTER_S
-
-    def _may_serve_unseen(self, primary: Member, spec: SentinelConfig) -> bool:
-        """Return whether the API server is unreachable too, or reports as Ready a primary that has served alone."""
+    def _observe(self, primary: Member) -> Primary:
+        """Ask the primary's agent, or else the API server."""
+        status = self._group.peers.query([primary], PEER_TIMEOUT_S).get(primary)
+        if status is not None:
+            if status.held:
+                return Primary.EXITED
+            return Primary.SERVING if status.is_primary else Primary.DOWN
         env = self._local.environment
         path = path_of("v1", "pods", env.namespace, pod_name(env.instance, primary))
         try:
             pod = self._local.api().with_timeout(API_TIMEOUT_S).find(path)
         except KubeError:
-            return True
-        is_outdated = self._clock.now() - self._received_at > spec.down_after_ms / 1000 + FAILOVER_S
-        return (is_outdated or self._is_confirmed) and pod is not None and is_ready(pod)
+            return Primary.UNKNOWN
+        return Primary.READY if pod is not None and is_ready(pod) else Primary.DOWN
 
-    def _block(self) -> None:
+    def _clear_priority(self) -> None:
         try:
             with self._local.connect() as link:
                 link.execute(("CONFIG", "SET", "replica-priority", 0))

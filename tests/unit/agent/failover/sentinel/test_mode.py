@@ -65,6 +65,9 @@ def test_former_primary_has_priority_zero_until_synced(monkeypatch: pytest.Monke
     step("down", 100)
     assert priorities == [0], "the priority is lowered only once, so a later promotion is possible"
     step("up", 0)
+    assert priorities == [0], "the previous agent process may have blocked the promotion of an isolated replica"
+    mode._isolation.promotion_block.is_active = False
+    step("up", 0)
     assert priorities == [0, 100]
 
 
