@@ -202,7 +202,7 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
         "env": _environment(pods),
         "ports": [{"name": SENTINEL, "container_port": SENTINEL_PORT, "protocol": "TCP"}],
         "startup_probe": probe(check, period_s=1, failures=60),
-        "readiness_probe": probe(check, period_s=5, failures=2),
+        "readiness_probe": probe(check, period_s=10, failures=2),
         "liveness_probe": exec_liveness_probe(check),
         "lifecycle": {"pre_stop": {"exec_": {"command": ["sleep", str(LINGER_S)]}}},
         "volume_mounts": [

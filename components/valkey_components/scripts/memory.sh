@@ -76,11 +76,24 @@ prevent_oom_kill() {
   while kill -0 "$server"; do
     read -r limit <"$run/memory-limit"
     read_used
+    if [ "$limit" = 0 ] || [ "$used" -lt $((limit / 3)) ]; then
+      sleep 2
+      continue
+    fi
     find_child
     # `MemoryBudget.critical_at`: a sixteenth of the limit is left, or 256 MiB.
     left=$((limit - used))
-    if [ "$limit" != 0 ] && [ "$left" -le $((limit / 16)) ] && [ "$left" -le $((256 << 20)) ]; then end_child; fi
-    if [ "$used" -lt $((limit / 3)) ]; then sleep 2; elif [ "$child" = 0 ]; then sleep 0.2; else sleep 0.02; fi
+    if [ "$left" -le $((limit / 16)) ] && [ "$left" -le $((256 << 20)) ]; then end_child; fi
+    # Each `sleep` is a process. During a fork, sleep for at most half of the time in which 1 GB/s reaches the limit.
+    if [ "$left" -gt $((1000 << 20)) ]; then
+      sleep 0.5
+    elif [ "$child" = 0 ] || [ "$left" -gt $((400 << 20)) ]; then
+      sleep 0.2
+    elif [ "$left" -gt $((100 << 20)) ]; then
+      sleep 0.05
+    else
+      sleep 0.02
+    fi
   done
 }
 

@@ -60,7 +60,7 @@ add_stored() {
 newline="
 "
 read_file "$cache_dir/hosts"
-written=$text now=0
+written=$text now=0 pass=0
 
 # The loop forks only for getent and sleep. It runs every 2 s in every Sentinel Pod, so a process per line would be
 # costly.
@@ -78,7 +78,10 @@ while :; do
     done <"$state_file"
   fi
 
+  # The agents store each change, so a name that has resolved is looked up only in every third pass.
+  pass=$(((pass + 1) % 3))
   for name in $hosts; do
+    if [ "$pass" != 0 ] && [ -s "$cache_dir/$name.new" ]; then continue; fi
     case "$stored " in *" $name "*) continue ;; esac
     getent hosts "$name$dns_suffix" >"$cache_dir/$name.new" 2>/dev/null &
   done

@@ -1977,7 +1977,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 09e8c1b31e953134
+        valkeyctl/revision: 705b8df914af8ff1
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders
@@ -2056,7 +2056,7 @@ spec:
             - sh
             - /etc/valkey/sentinel_probe.sh
           failureThreshold: 2
-          periodSeconds: 5
+          periodSeconds: 10
           timeoutSeconds: 5
         resources:
           limits:

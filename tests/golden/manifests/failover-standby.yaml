@@ -1297,7 +1297,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 5a6fa99f07d01985
+        valkeyctl/revision: 61a6e3991ebd6825
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: carts
@@ -1376,7 +1376,7 @@ spec:
             - sh
             - /etc/valkey/sentinel_probe.sh
           failureThreshold: 2
-          periodSeconds: 5
+          periodSeconds: 10
           timeoutSeconds: 5
         resources:
           limits:

@@ -2195,7 +2195,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 2c37378c909e9bfa
+        valkeyctl/revision: c2479649c0978674
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2278,7 +2278,7 @@ spec:
             - sh
             - /etc/valkey/sentinel_probe.sh
           failureThreshold: 2
-          periodSeconds: 5
+          periodSeconds: 10
           timeoutSeconds: 5
         resources:
           limits:
