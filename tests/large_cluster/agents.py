@@ -17,7 +17,6 @@ from tests.unit.agent.fakes import FakeMonitor, FakeReporter, fake_local
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.metrics.collector import AgentCollector
-from valkeyctl.agent.reconcile.cluster import ClusterReconcilePolicy
 from valkeyctl.agent.reconcile.health import check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reporter import ClusterStatusReporter
@@ -25,6 +24,7 @@ from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.startup.cluster import ClusterStartPolicy
 from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.timeouts import Timeouts
+from valkeyctl.agent.topology.cluster import ClusterReconcilePolicy
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import status_name

@@ -113,7 +113,7 @@ def test_health_check_grows_linearly(small: Instance, large: Instance) -> None:
 def test_idle_agents_send_no_requests_after_one_placement_check(
     large: Instance, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.placement.PlacementCheck.needs_lease", lambda *_: False)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.cluster.placement_needs_lease", lambda *_: False)
     assert [minute.count for minute in agents.api_traffic(large, minutes=3, rollout=False)] == [0, 1, 0]
 
 

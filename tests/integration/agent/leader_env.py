@@ -15,12 +15,12 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.reconcile.cluster import ClusterReconcilePolicy
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reconcile.lock import ReconcileLock, ReconcileResult
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.agent.topology.cluster import ClusterReconcilePolicy
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.leases.reconcile import ensure_lease

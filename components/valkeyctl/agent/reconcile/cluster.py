@@ -8,14 +8,11 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import lru_cache, partial
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
-from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
-from valkeyctl.agent.reconcile.lock import Outcome, ReconcileContext, ReconcilePolicy, ReconcileResult
+from valkeyctl.agent.reconcile.lock import Outcome, ReconcileContext, ReconcileResult
 from valkeyctl.agent.reconcile.placement import MAX_PROMOTIONS, PlacementCheck
-from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
@@ -25,14 +22,16 @@ from valkeyctl.dataplane.cluster.steps import Announce, ClusterSwitchover
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.placement.primaries import majority_switchovers, settled_roles
+from valkeyctl.dataplane.placement.tolerance import fault_tolerance, tolerance_in
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import Phase, View
 from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.records.status import InstanceStatus, read_status
 
 CLUSTER_TIMEOUT_S = 90.0
 """Seconds after which a reconcile reports failure and is retried later. A `CLUSTER FORGET` ban lasts a minute."""
@@ -195,21 +194,21 @@ class MajorityGuard:
             reporter.write_status(status, not_ready_reason, "")
 
 
-class ClusterReconcilePolicy(ReconcilePolicy):
-    """The health check and the reconciler of a cluster."""
+def placement_needs_lease(api: Api, env: Environment, state: DesiredState, primaries: frozenset[Member]) -> bool:
+    """Return whether the majority is at risk, or `FaultTolerant` is outdated. Read-only. Raises KubeError."""
+    if not state.is_redundant or (status := read_status(api, env.namespace, env.instance)) is None:
+        return False
+    pods = read_pod_states(env.discovery(api, state.members, skip_forbidden=True), state.members)
+    placement = placement_of(api, pods, known_zones=status.zones)
+    may_move = state.protects_majority and len(set(placement.nodes.values())) > 1
+    if may_move and placement.critical_domains(primaries):
+        return True
+    return tolerance_in(status.conditions) != (fault_tolerance(placement, primaries),)
 
-    def __init__(self, environment: Environment) -> None:
-        self.labels_own_pod = environment.may_patch_pods
-        # The loop sees the same poll repeatedly, and a large node table is slow to check.
-        self._check_cluster = lru_cache(maxsize=1)(partial(check_cluster, environment))
 
-    def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
-        """Check the local node's view of the cluster."""
-        return self._check_cluster(state, members)
-
-    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
-        """Repair the cluster, or check its placement."""
-        reporter = ReconcileReporter.begin(context, state, status)
-        if context.placement is not None:
-            return MajorityGuard(reporter, context.placement).run()
-        return heal(ClusterHealer(reporter), reporter)
+def repair(context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+    """Repair the cluster, or check its placement. Raises as `heal`."""
+    reporter = ReconcileReporter.begin(context, state, status)
+    if context.placement is not None:
+        return MajorityGuard(reporter, context.placement).run()
+    return heal(ClusterHealer(reporter), reporter)

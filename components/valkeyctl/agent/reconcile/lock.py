@@ -111,6 +111,11 @@ class ReconcilePolicy(Protocol):
         """Reconcile the instance toward `state`. Raises as `heal.heal`."""
         ...
 
+    def placement_needs_lease(self, api: Api, state: DesiredState, primaries: frozenset[Member]) -> bool:
+        """Return whether a check of the placement of `primaries` has something to change. May raise KubeError."""
+        del api, state, primaries
+        return False
+
     def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
         """Handle a desired state that was read from the API server. May raise KubeError."""
 
@@ -150,7 +155,7 @@ class ReconcileLock:
         if self._local.environment.member not in state.members:
             # This member's shard is being added or removed. Leave it to `pulumi up` or the other agents.
             return ReconcileResult(Outcome.NOT_A_MEMBER)
-        if placement and not placement.needs_lease(self._api, self._local.environment, state):
+        if placement and not self._policy.placement_needs_lease(self._api, state, placement.primaries):
             return ReconcileResult(Outcome.UNCHANGED)
         lease = self._acquire(state, after_others=after_others)
         if lease is None:

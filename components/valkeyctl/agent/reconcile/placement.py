@@ -5,15 +5,8 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.placement.tolerance import fault_tolerance, tolerance_in
-from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.pods.placement import placement_of
-from valkeyctl.kube.pods.state import read_pod_states
-from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import read_status
 
 COOLDOWN_S = 30.0
 """Seconds of health with the same primaries before a check. A drain evicts its next Pod sooner."""
@@ -29,7 +22,7 @@ PROMOTION_WINDOW_S = 1800.0
 class PlacementCheck:
     """The schedule of placement checks: one after each disturbance, and none while idle. Times are monotonic."""
 
-    _primaries: frozenset[Member] = frozenset()
+    primaries: frozenset[Member] = frozenset()
     _due_at: float = math.inf
     _delay_s: float = COOLDOWN_S
     _promotions: list[tuple[Member, float]] = field(default_factory=list[tuple[Member, float]])
@@ -39,11 +32,11 @@ class PlacementCheck:
 
         All members of a healthy cluster are running, so the first one suffices.
         """
-        if health.problems or health.primaries != self._primaries:
-            self._primaries = health.primaries
+        if health.problems or health.primaries != self.primaries:
+            self.primaries = health.primaries
             self._delay_s = COOLDOWN_S
             self._due_at = now + COOLDOWN_S
-        return member == Member(0, 0) and len(self._primaries) > 1 and now >= self._due_at
+        return member == Member(0, 0) and len(self.primaries) > 1 and now >= self._due_at
 
     def record_attempt(self, now: float, *, settled: bool) -> None:
         """Stop checking until the next disturbance if the check `settled`, and otherwise back off."""
@@ -57,14 +50,3 @@ class PlacementCheck:
             return False
         self._promotions.append((member, now))
         return True
-
-    def needs_lease(self, api: Api, env: Environment, state: DesiredState) -> bool:
-        """Return whether the majority is at risk, or `FaultTolerant` is outdated. Read-only. Raises KubeError."""
-        if not state.is_redundant or (status := read_status(api, env.namespace, env.instance)) is None:
-            return False
-        pods = read_pod_states(env.discovery(api, state.members, skip_forbidden=True), state.members)
-        placement = placement_of(api, pods, known_zones=status.zones)
-        may_move = state.protects_majority and len(set(placement.nodes.values())) > 1
-        if may_move and placement.critical_domains(self._primaries):
-            return True
-        return tolerance_in(status.conditions) != (fault_tolerance(placement, self._primaries),)

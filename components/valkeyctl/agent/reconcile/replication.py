@@ -8,18 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
-from valkeyctl.agent.reconcile.health import HealthResult, check_replication
-from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext, ReconcilePolicy, ReconcileResult
-from valkeyctl.agent.reconcile.routing import ClientRouter
+from valkeyctl.agent.reconcile.heal import ReconcileReporter
+from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
@@ -38,12 +34,11 @@ from valkeyctl.dataplane.replication.steps import Action, Demote, Promote, Switc
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
 from valkeyctl.dataplane.sentinel.conditions import SentinelReport, report_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
 from valkeyctl.kube.labels import FAILOVER, replicas_service_name
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary, replication_spec
+from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, replication_spec
 from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
 
 
@@ -255,41 +250,3 @@ class ReplicationHealer:
             return endpoints_condition(self._reporter.context.api, env.namespace, env.instance, desired)
         except KubeError:
             return None
-
-
-@dataclass
-class ReplicationReconcilePolicy(ReconcilePolicy):
-    """The health check and the reconciler of a replication group."""
-
-    environment: Environment
-    status: StatusReporter
-    group: ReplicationGroup
-    mode: FailoverMode
-    router: ClientRouter
-    labels_own_pod = False
-
-    def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
-        """Check the local server's replication, and add the problems that the agent's other parts have found."""
-        desired = self.group.desired
-        return check_replication(
-            self.environment,
-            state,
-            members or desired.members,
-            member_at=desired.member_at,
-            primary=self.mode.primary,
-            announced_host=desired.address_of(self.environment.member).host,
-            other_problems=(*self.mode.problems, *self.router.problems),
-            has_source=desired.has_source,
-        )
-
-    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
-        """Recreate deleted EndpointSlices, and repair the group."""
-        recreate_endpoints(context, state)
-        reporter = ReconcileReporter.begin(context, state, status)
-        return heal(ReplicationHealer(reporter, self.status, self.group, self.mode), reporter)
-
-    def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
-        """Cache the desired state, and whether the instance's status reports an empty dataset."""
-        self.group.desired.store(state)
-        status = read_status(api, self.environment.namespace, self.environment.instance)
-        self.group.desired.empty = status is not None and status.empty

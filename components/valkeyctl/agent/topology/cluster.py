@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache, partial
 
 from valkeyctl.agent import http
 from valkeyctl.agent.env import Environment
@@ -16,8 +17,9 @@ from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.metrics.promotions import PromotionCounter, bus_silence_s
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.reconcile.cluster import ClusterReconcilePolicy
+from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
+from valkeyctl.agent.reconcile.lock import ReconcileContext, ReconcilePolicy, ReconcileResult
 from valkeyctl.agent.recovery.busy import ClusterBusyGuard
 from valkeyctl.agent.reporter import ClusterStatusReporter
 from valkeyctl.agent.server import client
@@ -28,6 +30,36 @@ from valkeyctl.agent.shutdown.prestop import PreStop
 from valkeyctl.agent.startup.cluster import ClusterStartPolicy
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import InstanceStatus
+
+
+class ClusterReconcilePolicy(ReconcilePolicy):
+    """The health check and the reconciler of a cluster. The planners are imported on first use (ADR 0011)."""
+
+    def __init__(self, environment: Environment) -> None:
+        self._environment = environment
+        self.labels_own_pod = environment.may_patch_pods
+        # The loop sees the same poll repeatedly, and a large node table is slow to check.
+        self._check_cluster = lru_cache(maxsize=1)(partial(check_cluster, environment))
+
+    def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
+        """Check the local node's view of the cluster."""
+        return self._check_cluster(state, members)
+
+    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+        """Repair the cluster, or check its placement."""
+        from valkeyctl.agent.reconcile import cluster  # noqa: PLC0415
+
+        return cluster.repair(context, state, status)
+
+    def placement_needs_lease(self, api: Api, state: DesiredState, primaries: frozenset[Member]) -> bool:
+        """Read where the `primaries` run. See `ReconcilePolicy`."""
+        from valkeyctl.agent.reconcile import cluster  # noqa: PLC0415
+
+        return cluster.placement_needs_lease(api, self._environment, state, primaries)
 
 
 class ClusterAgent:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover import delegated
@@ -19,41 +21,59 @@ from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.dns import write_hosts
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.peers.hosts import HostSync
+from valkeyctl.agent.reconcile.health import HealthResult, check_replication
 from valkeyctl.agent.reconcile.leader import Leader
-from valkeyctl.agent.reconcile.replication import ReplicationReconcilePolicy
+from valkeyctl.agent.reconcile.lock import ReconcileContext, ReconcilePolicy, ReconcileResult
 from valkeyctl.agent.reconcile.routing import ClientRouter
 from valkeyctl.agent.recovery.busy import ReplicationBusyGuard
 from valkeyctl.agent.reporter import ReplicationStatusReporter, StatusReporter
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.monitor import REPLICATION_POLL
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.shutdown.deleted_pod import DeletedPodShutdown
 from valkeyctl.agent.shutdown.prestop import PreStop, ReplicationShutdown
 from valkeyctl.agent.source import report as source_report
-from valkeyctl.agent.source.follower import SourceFollower
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads, Worker
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records import delegation
+from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.serialization import encode
+from valkeyctl.kube.records.status import InstanceStatus, read_status
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.source.follower import SourceFollower
 
 SOURCE_INTERVAL_S = 1.0
 """Seconds between passes of the `SourceLoop`."""
 
 
 class SourceLoop:
-    """The runner of the `SourceFollower`. Its thread and its HTTP route are idle without a source."""
+    """The runner of the `SourceFollower`, which it imports only once the instance may have a source (ADR 0011)."""
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
+        self._local = local
+        self._reporter = reporter
         self._group = group
-        self._follower = SourceFollower(local, reporter, group)
+        self._follower: SourceFollower | None = None
         self._requested = False
 
     def run(self, worker: Worker) -> None:
         """Run a pass every `SOURCE_INTERVAL_S` seconds while the instance may have a source, until the agent stops."""
         while worker.keep_running(SOURCE_INTERVAL_S):
-            if self._requested or self._group.desired.has_source or self._follower.is_active:
-                requested, self._requested = self._requested, False
-                self._follower.run_pass(refresh=requested)
+            is_following = self._follower is not None and self._follower.is_active
+            if self._requested or self._group.desired.has_source or is_following:
+                self._run_pass()
+
+    def _run_pass(self) -> None:
+        if self._follower is None:
+            from valkeyctl.agent.source.follower import SourceFollower  # noqa: PLC0415
+
+            self._follower = SourceFollower(self._local, self._reporter, self._group)
+        requested, self._requested = self._requested, False
+        self._follower.run_pass(refresh=requested)
 
     def handle_request(self, _request: Request) -> Response:
         """Respond with the latest `SourceReport`, or with `null`. The report has no secret, so it needs no signature.
@@ -61,8 +81,48 @@ class SourceLoop:
         A request also makes the next pass read the desired state, whose mounted copy can be a minute old.
         """
         self._requested = True
-        report = self._follower.report()
+        report = None if self._follower is None else self._follower.report()
         return Response(200, f"{json.dumps(encode(report))}\n".encode(), {"Content-Type": "application/json"})
+
+
+@dataclass
+class ReplicationReconcilePolicy(ReconcilePolicy):
+    """The health check and the reconciler of a replication group. The planners are imported on first use (ADR 0011)."""
+
+    environment: Environment
+    status: StatusReporter
+    group: ReplicationGroup
+    mode: FailoverMode
+    router: ClientRouter
+    labels_own_pod = False
+
+    def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
+        """Check the local server's replication, and add the problems that the agent's other parts have found."""
+        desired = self.group.desired
+        return check_replication(
+            self.environment,
+            state,
+            members or desired.members,
+            member_at=desired.member_at,
+            primary=self.mode.primary,
+            announced_host=desired.address_of(self.environment.member).host,
+            other_problems=(*self.mode.problems, *self.router.problems),
+            has_source=desired.has_source,
+        )
+
+    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+        """Recreate deleted EndpointSlices, and repair the group."""
+        from valkeyctl.agent.reconcile import heal, replication  # noqa: PLC0415
+
+        replication.recreate_endpoints(context, state)
+        reporter = heal.ReconcileReporter.begin(context, state, status)
+        return heal.heal(replication.ReplicationHealer(reporter, self.status, self.group, self.mode), reporter)
+
+    def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
+        """Cache the desired state, and whether the instance's status reports an empty dataset."""
+        self.group.desired.store(state)
+        status = read_status(api, self.environment.namespace, self.environment.instance)
+        self.group.desired.empty = status is not None and status.empty
 
 
 class ReplicationAgent:
