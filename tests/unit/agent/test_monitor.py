@@ -17,7 +17,7 @@ from tests.unit.agent.fakes import eventually
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.readiness.probes import DRAINED_S, Readiness
-from valkeyctl.agent.server.monitor import REPLY_TIMEOUT_S, ServerPoller
+from valkeyctl.agent.server.monitor import CLUSTER_POLL, REPLY_TIMEOUT_S, ServerPoller, poll_interval_s
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.copies import Copy
@@ -191,3 +191,13 @@ def test_script_cannot_forge_fields_through_errorstats(error: bytes) -> None:
     """`INFO errorstats` includes the first word of each error verbatim, and a script can choose that word."""
     info = b"%berrorstat_%b:count=1\r\n" % (PRIMARY, error)
     assert ServerState(1, ServerPhase.SERVING, 0, 0, info=info).is_primary
+
+
+def test_a_broken_link_is_polled_more_often_than_a_joining_server() -> None:
+    def interval_s(info: bytes, cluster: bytes = CLUSTER) -> float:
+        state = ServerState(1, ServerPhase.SERVING, 0.0, 0.0, NODES, cluster, info)
+        return poll_interval_s(state, CLUSTER_POLL, unchanged_s=1.0)
+
+    syncing_s = interval_s(REPLICA % (b"down", 1))
+    assert interval_s(REPLICA % (b"down", 0)) < syncing_s < interval_s(REPLICA % (b"up", 0))
+    assert interval_s(PRIMARY, b"cluster_size:0") == syncing_s

@@ -99,12 +99,7 @@ class Leader:
         if health.problems:
             self._changes.write(f"health check failed: {'; '.join(health.problems[:5])}", warning=True)
         try:
-            # A new problem always gets a reconcile. Otherwise, skip it if another process has held the Lease since the
-            # last attempt, because that process has reported the state.
-            after_others = self._debouncer.first_attempt and bool(health.problems)
-            result = self._reconcile_lock().try_reconcile(
-                worker, after_others=after_others, missing_since=dict(self._missing_since)
-            )
+            result = self._attempt(health, worker)
         except ValkeyctlError as error:
             _count(Outcome.FAILED)
             self._debouncer.record_attempt(time.monotonic(), settled=False)
@@ -120,6 +115,17 @@ class Leader:
         if outcome in (Outcome.UNCHANGED, Outcome.HEALED):
             self._changes.last = ""  # Log a recurrence of the same problem, and each completed reconcile.
         self._changes.write(str(result), warning=outcome.needs_attention)
+
+    def _attempt(self, health: HealthResult, worker: Worker) -> ReconcileResult:
+        lock = self._reconcile_lock()
+        # With a problem, the desired state is read even under another holder, because a new spec may explain it.
+        is_healthy = health.role is not None and not health.problems
+        if is_healthy and lock.is_still_held():
+            return ReconcileResult(Outcome.LEASE_HELD)
+        # A new problem always gets a reconcile. Otherwise, skip it if another process has held the Lease since the
+        # last attempt, because that process has reported the state.
+        after_others = self._debouncer.first_attempt and bool(health.problems)
+        return lock.try_reconcile(worker, after_others=after_others, missing_since=dict(self._missing_since))
 
     def _check_placement(self, worker: Worker) -> None:
         try:

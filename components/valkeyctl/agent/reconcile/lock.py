@@ -169,6 +169,10 @@ class ReconcileLock:
         finally:
             lease.release()
 
+    def is_still_held(self) -> bool:
+        """Return whether the Lease that postponed the last attempt is still held. Raises KubeError."""
+        return self._lease.is_still_held()
+
     def _reconcile(self, context: ReconcileContext) -> ReconcileResult:
         env = self._local.environment
         # `pulumi up` may have changed the desired state before this agent acquired the Lease.

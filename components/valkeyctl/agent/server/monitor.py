@@ -31,6 +31,8 @@ REPLICATION_IDLE_POLL_S = 0.5
 """Seconds between polls outside cluster mode, where clients wait for the agent after a manual `FAILOVER`."""
 FAST_POLL_S = 0.1
 """Seconds between polls or connection attempts while the server is starting or not ready."""
+JOINING_POLL_S = 0.3
+"""Seconds between polls while the server waits for `CLUSTER MEET` or a full sync. No failover waits for those."""
 FAST_POLL_WINDOW_S = 30.0
 """Seconds after the last state change for which the fast poll interval applies."""
 REPLY_TIMEOUT_S = 1.0
@@ -76,6 +78,17 @@ def _setting(reply: Reply) -> str:
 
 
 REPLICATION_POLL = PollQuery((*OBSERVATION, GET_MIN_REPLICAS), _read_replication_replies, REPLICATION_IDLE_POLL_S)
+
+
+def poll_interval_s(state: ServerState, query: PollQuery, *, unchanged_s: float) -> float:
+    """Return the seconds until the next poll, `unchanged_s` seconds after the last change of the state. Pure."""
+    if not state.not_ready_reason:
+        return query.idle_interval_s * max(1.0, len(state.nodes) / LARGE_TABLE_BYTES)
+    if unchanged_s >= FAST_POLL_WINDOW_S:
+        return IDLE_POLL_S
+    if state.awaits_cluster or state.in_full_sync:
+        return JOINING_POLL_S
+    return FAST_POLL_S
 
 
 class ServerPoller:
@@ -201,11 +214,7 @@ class ServerPoller:
     def _wait_for_next_poll(self, link: ServerConnection | None) -> bool:
         """Wait until the next poll is due or requested, and return whether the server closed the connection."""
         now = time.monotonic()
-        recently_changed = now - self._changed_at < FAST_POLL_WINDOW_S
-        if self._state.serving and not self._state.not_ready_reason:
-            pause_s = self._query.idle_interval_s * max(1.0, len(self._state.nodes) / LARGE_TABLE_BYTES)
-        else:
-            pause_s = FAST_POLL_S if recently_changed else IDLE_POLL_S
+        pause_s = poll_interval_s(self._state, self._query, unchanged_s=now - self._changed_at)
         readable = select.select([self._wakeup_read, *([link] if link else [])], [], [], pause_s)[0]
         if self._wakeup_read in readable:
             os.read(self._wakeup_read, 4096)

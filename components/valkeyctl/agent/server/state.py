@@ -149,8 +149,17 @@ class ServerState(ServerInfo):
                 return "is a replica whose link to its primary is down"
             if not self.outside_full_sync:
                 return "is a replica that is not yet in sync"
-        lacks_slots = self.nodes and self.fields.get("cluster_size", "0") == "0"
-        return "is not in a cluster that serves slots" if lacks_slots else ""
+        return "is not in a cluster that serves slots" if self.awaits_cluster else ""
+
+    @property
+    def awaits_cluster(self) -> bool:
+        """Return whether the server is a cluster node that knows no owner of a slot, as before `CLUSTER MEET`."""
+        return bool(self.nodes) and self.fields.get("cluster_size", "0") == "0"
+
+    @property
+    def in_full_sync(self) -> bool:
+        """Return whether the server is a replica that awaits or receives the RDB from a connected primary."""
+        return self.fields.get("master_sync_in_progress") == "1"
 
     @property
     def priority(self) -> int:

@@ -286,6 +286,13 @@ class AgentLock:
         """Whether another process held or had requested the Lease at the last attempt."""
         return self._last_transitions == _HELD
 
+    def is_still_held(self) -> bool:
+        """Return whether the Lease was `held_by_others`, and is neither released nor expired. Raises KubeError."""
+        if not self.held_by_others:
+            return False
+        current = self._api.find(self._claim.path)
+        return current is not None and not self._observer.is_free(current)
+
     def _is_requested(self, current: Object, now: float) -> bool:
         requester = _requester_of(current)
         if requester != self._requester:

@@ -221,7 +221,8 @@ class SentinelMode(FailoverMode):
             self._failovers.reset()
             return SLOW_POLL_S
         self._unsettled_since = self._unsettled_since or time.monotonic()
-        quorum = self._query_if_due(FAST_POLL_S)
+        # The link counts as down during a full sync, although the primary is running.
+        quorum = self._query_if_due(REPLY_FRESH_S if server.in_full_sync else FAST_POLL_S)
         if quorum is not None:
             self._handle_link_down(server, quorum, self._waited_s)
         return FAST_POLL_S

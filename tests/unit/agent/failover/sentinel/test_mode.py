@@ -10,6 +10,7 @@ import pytest
 from tests.unit.agent.fakes import FakeReporter
 from tests.unit.agent.replication_statuses import ME, SECOND, THIRD
 from tests.unit.agent.sentinel_replies import quorum_from, reply
+from tests.unit.clock import Clock
 from valkeyctl.agent.failover.sentinel import mode as sentinel
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
@@ -108,3 +109,18 @@ def test_failover_needs_a_majority_of_authenticated_sentinels(replies: int, fact
     mode = SentinelMode(Mock(), Mock(), Mock(desired=Mock(has_source=False)))
     mode.sentinels = Mock(query=lambda: quorum_from(*[Mock(is_rejected=rejected)] * replies, size=3))
     assert fact in mode.failover_problem() if fact else not mode.failover_problem()
+
+
+@pytest.mark.parametrize(("syncing", "queries"), [(1, 2), (0, 16)])
+def test_only_a_broken_link_makes_a_replica_query_the_sentinels_rapidly(
+    monkeypatch: pytest.MonkeyPatch, syncing: int, queries: int
+) -> None:
+    clock = Clock()
+    monkeypatch.setattr(sentinel, "time", clock)
+    mode = SentinelMode(Mock(), Mock(), Mock())
+    mode.sentinels = Mock(query=Mock(return_value=quorum_from()))
+    info = f"role:slave\nmaster_link_status:down\nmaster_sync_in_progress:{syncing}"
+    for _ in range(16):
+        mode._step_as_replica(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode()))
+        clock.sleep(0.125)
+    assert mode.sentinels.query.call_count == queries

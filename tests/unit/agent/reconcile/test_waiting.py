@@ -1,0 +1,87 @@
+"""The work of an agent that waits: for `pulumi up` to release the Lease, or for a Pod during its own reconcile."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from tests.unit.clock import Clock
+from valkeyctl.agent.reconcile import leader
+from valkeyctl.agent.reconcile.heal import ReconcileReporter
+from valkeyctl.agent.reconcile.health import HealthResult
+from valkeyctl.agent.reconcile.lock import Outcome, ReconcileLock, ReconcileResult
+from valkeyctl.dataplane.errors import DeadlineExceededError
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.reconcile import loop
+from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.dataplane.reconcile.steps import Wait
+from valkeyctl.dataplane.view import Role
+from valkeyctl.kube.leases.reconcile import LockTiming
+
+ME = Member(0, 0)
+HEALTHY = HealthResult((), frozenset({ME}), Role.PRIMARY)
+BROKEN = HealthResult(("s0-1 has failed",), frozenset({ME}), Role.PRIMARY)
+
+
+class Waiter:
+    """An agent that has seen a problem while `pulumi up` holds the Lease, in simulated time."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._clock = Clock()
+        self._metadata = {"resourceVersion": "0"}
+        spec = {"holderIdentity": "up", "leaseDurationSeconds": LockTiming.duration_s}
+        lease = {"metadata": self._metadata, "spec": spec}
+        api = Mock(get=lambda _: lease, find=lambda _: lease, replace=lambda _, body: body)
+        self.read_state = Mock(return_value=Mock(members=(ME,)))
+        self.repair = Mock(return_value=ReconcileResult(Outcome.HEALED))
+        monkeypatch.setattr(leader, "time", self._clock)
+        monkeypatch.setattr("valkeyctl.kube.leases.reconcile.time", self._clock)
+        monkeypatch.setattr("valkeyctl.agent.reconcile.lock.read_desired_state", self.read_state)
+        monkeypatch.setattr(ReconcileLock, "_reconcile", self.repair)
+        self._policy = Mock(labels_own_pod=False)
+        local = Mock(api=lambda: api, environment=Mock(member=ME, namespace="valkey", instance="sessions"))
+        self._leader = leader.Leader(local, Mock(unresponsive=()), self._policy)
+        self.run(BROKEN, 30, is_renewed=True)
+        self.read_state.reset_mock()
+
+    def run(self, health: HealthResult, seconds: int, *, is_renewed: bool) -> None:
+        self._policy.check_health.return_value = health
+        for _ in range(seconds):
+            self._clock.sleep(1)
+            if is_renewed:
+                self._metadata["resourceVersion"] = str(self._clock.now)
+            self._leader._process(Mock(), Mock())
+
+
+def test_healthy_agent_reads_the_desired_state_only_after_the_update(monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = Waiter(monkeypatch)
+    agent.run(HEALTHY, 30, is_renewed=True)
+    agent.read_state.assert_not_called()
+    agent.run(HEALTHY, 30, is_renewed=False)
+    agent.read_state.assert_called_once()
+    agent.repair.assert_not_called()
+
+
+def test_agent_repairs_once_the_lease_of_a_killed_update_expires(monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = Waiter(monkeypatch)
+    agent.run(HEALTHY, 10, is_renewed=True)
+    agent.run(HEALTHY, LockTiming.duration_s - 4, is_renewed=False)
+    agent.run(BROKEN, 2, is_renewed=False)
+    agent.repair.assert_not_called()
+    agent.run(BROKEN, 4, is_renewed=False)
+    agent.repair.assert_called_once()
+
+
+def test_agent_observes_less_often_than_an_update_during_a_long_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loop, "time", Clock())
+    plan = Steps((), (Wait(ME, "it has a Pod"),))
+
+    def passes(caller: type[Operation], seconds: float) -> int:
+        work = Mock(plan=lambda _: plan, background_failures=lambda _: (), records=lambda *_: ())
+        work.name = "sessions"
+        with pytest.raises(DeadlineExceededError):
+            loop.run(work, deadline_s=seconds, operation=Mock(is_unattended=caller.is_unattended))
+        return work.observe.call_count
+
+    assert passes(ReconcileReporter, 4) == passes(Operation, 4)
+    assert 60 < passes(ReconcileReporter, 60) < passes(Operation, 60) / 2
