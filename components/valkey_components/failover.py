@@ -52,7 +52,8 @@ class ValkeyFailover(ValkeyReplicationGroup):
 
     The component creates its own Sentinels unless `args.sentinel.reference` names an existing set. Clients write
     through the Service `<name>-rw` and read through `<name>-ro`. Sentinel-aware clients can instead query the
-    Sentinels' Service, `<name>-sentinel` for an own set, for the monitored name `<namespace>.<name>`.
+    Sentinels' Service, `<name>-sentinel` for an own set, for `args.sentinel.primary_name`, which defaults to
+    `<namespace>.<name>`.
 
     An instance can change to `ValkeyReplica` in place. See `ValkeyReplicationGroup` and `ValkeyInstance` for the
     outputs.
@@ -91,7 +92,9 @@ class ValkeyFailover(ValkeyReplicationGroup):
         args = self._failover.args
         if args.sentinel.reference is not None:
             return None
-        context = InstanceContext(self._children, args.paused, servers.derive(lambda: args.timeout_s), after)
+        context = InstanceContext(
+            self._children, args.paused, servers.derive(lambda: args.timeout_s), after, args.sentinel
+        )
         return ValkeySentinel(servers.instance, servers.sentinel_args(), ResourceOptions(parent=self), context=context)
 
 
@@ -152,7 +155,7 @@ class FailoverServers(GroupServers[FailoverArgs]):
         namespace = self.args.namespace
         members = range(settings.members)
         return {
-            "name": _from_namespace(namespace, partial(monitored_name, name)),
+            "name": settings.primary_name or _from_namespace(namespace, partial(monitored_name, name)),
             "set": self.sentinel_set,
             "namespace": None,
             "hosts": [_from_namespace(namespace, partial(self._address, ordinal)) for ordinal in members],
@@ -194,7 +197,7 @@ class FailoverServers(GroupServers[FailoverArgs]):
 
     def _sentinel_pods(self) -> SentinelPods:
         identity = replace(self.identity, instance=self.args.sentinel.owner_of(self.instance), architecture=SENTINEL)
-        return SentinelPods(identity, self.sentinel_args(), owned=True)
+        return SentinelPods(identity, self.sentinel_args(), owner_settings=self.args.sentinel)
 
     def _sentinel_persistence(self) -> Persistence | None:
         """Return `sentinel.persistence` if it is set, and otherwise the servers' persistence with a small size."""
@@ -222,11 +225,12 @@ class FailoverServers(GroupServers[FailoverArgs]):
         # list from the desired state.
         hosts = (self._address(ordinal, "$(POD_NAMESPACE)") for ordinal in range(MIN_SENTINELS))
         secret = system_secret_name(self.sentinel_set)
+        name = self.args.sentinel.primary_name or monitored_name(self.instance, "$(POD_NAMESPACE)")
         return replace(
             pod,
             environment={
                 "VALKEY_SENTINELS": ",".join(hosts),
-                "VALKEY_SENTINEL_NAME": monitored_name(self.instance, "$(POD_NAMESPACE)"),
+                "VALKEY_SENTINEL_NAME": name,
             },
             volumes=[{"name": _SENTINEL_VOLUME, "secret": {"secret_name": secret, "default_mode": 0o440}}],
             agent_mounts=[{"name": _SENTINEL_VOLUME, "mount_path": SECRETS_DIR, "read_only": True}],

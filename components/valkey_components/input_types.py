@@ -744,6 +744,7 @@ class SentinelDict(TypedDict, total=False):
     resources: Input[sentinel.SentinelResources | SentinelResourcesDict]
     persistence: instance.Persistence | PersistenceDict | None
     anonymous_discovery: Input[bool]
+    primary_name: Input[str | None]
     quorum: Input[int | None]
     allow_small_quorum: Input[bool]
     down_after_ms: Input[int]

@@ -17,7 +17,7 @@ from valkeyctl.providers.base import ResourceArgs
 
 from .args.access import Access
 from .args.instance import Location
-from .args.sentinel import SentinelArgs
+from .args.sentinel import Sentinel, SentinelArgs
 from .args.validation import Problem
 from .base import component_type
 from .children.context import Children, labeling
@@ -48,12 +48,14 @@ class InstanceContext:
         paused: Whether the instance is paused, which also stops its Sentinels.
         timeout_s: Seconds for which an update of the instance may make no progress.
         after: What the StatefulSet depends on: the certificate that the Sentinels share, and any `Downtime`.
+        settings: The instance's key `sentinel`, or None for a standalone set.
     """
 
     children: Children
     paused: bool
     timeout_s: pulumi.Input[int]
     after: Sequence[pulumi.Resource]
+    settings: Sentinel | None = None
 
 
 #: Seconds for which an update of a standalone set of Sentinels may make no progress.
@@ -115,7 +117,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         super().__init__(component_type(SENTINEL), name, {}, opts)
         self._derive = inputs.derive
         self._identity = Identity(name, self._args.namespace, owner_of(name), SENTINEL)
-        self._pods = SentinelPods(self._identity, self._args, owned=context is not None)
+        self._pods = SentinelPods(self._identity, self._args, context.settings if context else None)
         inputs.warn(self, self._warnings)
         if context is None:
             self._create_standalone(inputs, opts)

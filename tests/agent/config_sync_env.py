@@ -121,8 +121,8 @@ class SyncPod:
             return False
         return True
 
-    def start_sync(self, fake: FakeApi) -> None:
-        """Start `ConfigSync` in a thread."""
+    def start_sync(self, fake: FakeApi, source: str = "sessions-auth") -> None:
+        """Start `ConfigSync` in a thread. `source` is the Secret with the password of `default`."""
         others = {member: address for member, address in self.addresses.items() if member != self.member}
         local = fake_local(
             environment=self.environment,
@@ -136,7 +136,7 @@ class SyncPod:
         config_sync = ConfigSync(
             local,
             SimpleNamespace(addresses=lambda: others),
-            variables={"PASSWORD_SECRET": "sessions-auth"},
+            variables={"PASSWORD_SECRET": source},
             timeouts=ROTATION,
             check_s=0.5,
         )

@@ -15,7 +15,7 @@ from .instance import ComponentSettings, Image, Location, Persistence
 from .monitoring import SentinelMonitoring
 from .pod import PodSettings
 from .resources import Amounts, Resources
-from .validation import Model, Problem, ShortString, between, checked, fail, yaml_key
+from .validation import Model, Problem, ShortString, between, checked, fail, matching, yaml_key
 
 MIN_SENTINELS = 3
 #: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.
@@ -50,6 +50,8 @@ def quorum_problems(args: Sentinel, *path: str) -> Iterator[Problem]:
 
 
 _DEFAULTS = Parameters()
+#: Without a dot, it cannot equal the default name of an instance that shares the Sentinels.
+PrimaryName = Annotated[str, matching(r"[\w-]{1,128}", "must be 1 to 128 letters, digits, `-` or `_`")]
 
 
 class SentinelResources(Resources):
@@ -107,6 +109,12 @@ class SentinelReference(Model):
 class Sentinel(SentinelSettings):
     """Sentinel settings of a `failover` instance: the monitoring parameters, and its own or a referenced set."""
 
+    primary_name: PrimaryName | None = Field(
+        default=None,
+        description="Name under which clients query the Sentinels for the primary: letters, digits, `-` and `_`. "
+        "Defaults to `<namespace>.<instance>`. It cannot change while the Sentinels exist, or be set with `reference`.",
+        examples=["mymaster"],
+    )
     quorum: Annotated[int, between(1, MAX_SENTINELS, f"must be 1 to {MAX_SENTINELS}")] | None = Field(
         default=None,
         description="Number of Sentinels that must agree that the primary is down. Defaults to a majority. The "
@@ -147,6 +155,9 @@ class Sentinel(SentinelSettings):
                 if name in self.model_fields_set and getattr(self, name) is not None:
                     reason = f"configures the Sentinel Pods, which belong to {self.reference.name}; set it there"
                     yield Problem((yaml_key(name),), getattr(self, name), reason)
+            if self.primary_name is not None:
+                reason = "requires Sentinels of the instance's own; remove this key or `reference`"
+                yield Problem(("primaryName",), self.primary_name, reason)
         # The size of a referenced set may be filled in later; see `replication.resolve_references`.
         if self.reference is None or "replicas" in self.reference.model_fields_set:
             yield from quorum_problems(self)

@@ -15,6 +15,7 @@ import pulumi_kubernetes as kubernetes
 from valkeyctl.kube.labels import INSTANCE_LABEL, SHARD_LABEL
 
 from ..args.monitoring import Monitoring, SentinelMonitoring
+from ..args.replication import FailoverArgs
 from ..manifests.metadata import selector
 from ..manifests.monitoring.alerts import INSTANCE_TARGET_LABEL, AlertScope, alerting_rules
 from ..manifests.pod import exporter
@@ -92,6 +93,7 @@ def _rule_spec(servers: Servers[Args], namespace: str) -> dict[str, Any]:
         has_backup=args.backup is not None,
         max_backup_age_s=args.backup.max_age_s if args.backup else None,
         max_drill_age_s=args.backup.max_drill_age_s if args.backup else None,
+        primary_name=args.sentinel.primary_name if isinstance(args, FailoverArgs) else None,
     )
     return prometheus_rule_spec(scope, args.monitoring)
 

@@ -26,7 +26,7 @@ from valkeyctl.kube.labels import (
 
 from ..args.access import Access
 from ..args.networking import Tls
-from ..args.sentinel import SentinelArgs
+from ..args.sentinel import Sentinel, SentinelArgs
 from ..config.reserved import DATA_DIR
 from .metadata import Identity
 from .network.services import pod_service_spec
@@ -126,11 +126,16 @@ _NAMES_DIR = "/run/names"
 
 @dataclass(frozen=True)
 class SentinelPods:
-    """The Pods of a set of Sentinels. `owned` is whether the set belongs to an instance, and has its certificate."""
+    """The Pods of a set of Sentinels. `owner_settings` is the key `sentinel` of their instance, if they have one."""
 
     identity: Identity
     args: SentinelArgs = field(hash=False)
-    owned: bool
+    owner_settings: Sentinel | None = field(hash=False)
+
+    @property
+    def owned(self) -> bool:
+        """Whether the set belongs to an instance, and has its certificate."""
+        return self.owner_settings is not None
 
     @property
     def set_name(self) -> str:
@@ -196,10 +201,13 @@ def external_spec(identity: Identity, access: Access, ordinal: int) -> ServiceSp
 def _container(pods: SentinelPods) -> ContainerArgsDict:
     # A TCP probe is not enough, because the port of a frozen process accepts connections.
     check: ProbeArgsDict = {"exec_": {"command": ["sh", f"{SCRIPT_DIR}/sentinel_probe.sh"]}}
+    environment = list(_environment(pods))
+    if pods.owner_settings and pods.owner_settings.primary_name:
+        environment.append({"name": "VALKEY_PRIMARY_NAME", "value": pods.owner_settings.primary_name})
     return {
         **base_container(SENTINEL_CONTAINER, pods.args.server_image, pods.args.resources),
         "command": ["sh", f"{SCRIPT_DIR}/{START_WITH_TLS if pods.tls else START}"],
-        "env": _environment(pods),
+        "env": environment,
         "ports": [{"name": SENTINEL, "container_port": SENTINEL_PORT, "protocol": "TCP"}],
         "startup_probe": probe(check, period_s=1, failures=60),
         "readiness_probe": probe(check, period_s=10, failures=2),

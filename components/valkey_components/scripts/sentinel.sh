@@ -43,9 +43,17 @@ is_hostname() {
   *) return 1 ;;
   esac
 }
-# Succeeds if $2 is the host name of a server of the instance that is monitored as $1, <namespace>.<instance>.
+# Succeeds if $2 is the host name of a server of the instance that is monitored as $1, <namespace>.<instance>. The
+# owner of the set may have VALKEY_PRIMARY_NAME instead. Its other names, as on a retained volume, are then invalid.
 is_server() {
   is_hostname "$2" || return 1
+  owner="$POD_NAMESPACE.${POD_NAME%-sentinel-*}"
+  case "$1" in
+  "${VALKEY_PRIMARY_NAME:-$owner}") set -- "$owner" "$2" ;;
+  "$owner") return 1 ;;
+  *.*) ;;
+  *) return 1 ;;
+  esac
   case "$2" in
   *".${1#*.}-headless.${1%%.*}.svc${CLUSTER_DOMAIN:+.$CLUSTER_DOMAIN}") return 0 ;;
   *) return 1 ;;

@@ -97,7 +97,7 @@ class Passwords:
         current: The password in the Secret.
         previous: Old passwords that are still accepted during a rotation.
         outgoing: The password with which this Pod authenticates to servers. It changes once all members accept it.
-        staged: A password that is accepted ahead of a rotation, or b"".
+        staged: A password that is accepted without a time limit, as `SystemSecret.overlap` returns it, or b"".
     """
 
     current: bytes = field(repr=False)
@@ -139,7 +139,7 @@ class AppliedConfig:
                     raise ValueError(f"the password is empty: {secret if user == DEFAULT else system_secret / user}")
                 # A Pod that starts during a rotation must accept the same passwords as the others.
                 previous = tuple({system.previous(user)} - {password, b""})
-                self.write_passwords(user, Passwords(password, previous, password, system.staged(user)))
+                self.write_passwords(user, Passwords(password, previous, password, system.overlap(user, password)))
         if not (self.kept / _BASE).exists():
             settings = read_consistent((config / LIVE, config / BASE))
             self.write_live(settings[config / LIVE].decode())

@@ -344,7 +344,7 @@ def sentinel_host(name: str, namespace: str, ordinal: int, cluster_domain: str |
 
 
 def monitored_name(instance: str, namespace: str) -> str:
-    """Return a replication group's Sentinel master name, which is unique among the groups that may share Sentinels."""
+    """Return the default Sentinel master name, which is unique among the groups that may share Sentinels."""
     return f"{namespace}.{instance}"
 
 

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.sentinel.observe import query_sentinels
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
 from valkeyctl.kube.api.portforward import dialer_for
-from valkeyctl.kube.labels import monitored_name, status_name, system_secret_name
+from valkeyctl.kube.labels import monitored_name, sentinel_set_name, status_name, system_secret_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
 from valkeyctl.kube.secrets import read_credentials
@@ -35,7 +35,9 @@ def trusted_sentinel_config(config: SentinelConfig | None, namespace: str, insta
     secrets = {
         reference.get("secretName") for reference in (config.credentials, config.monitor_as) if reference is not None
     }
-    is_own = (config.name, config.namespace) == (monitored_name(instance, namespace), namespace)
+    # Only the owner of a set can have a `primaryName`, which has no dot. The names of all other instances have one.
+    is_custom_name = config.set_name == sentinel_set_name(instance) and "." not in config.name
+    is_own = config.namespace == namespace and (is_custom_name or config.name == monitored_name(instance, namespace))
     if not is_own or secrets - {system_secret_name(config.set_name)}:
         raise UntrustedStatusError(
             f"ConfigMap {status_name(instance)} references Sentinels or a Secret that do not belong to the instance",

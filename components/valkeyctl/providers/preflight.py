@@ -39,6 +39,7 @@ _UPDATE_KEYS = (
     "sentinel_storage",
     "settings",
     "users",
+    "client_secret",
     "connection_secrets",
     "start",
     "sentinel_start",

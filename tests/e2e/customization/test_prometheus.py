@@ -95,9 +95,9 @@ def monitored(module_sandbox: Sandbox, kube: Kube) -> Iterator[Monitored]:
             kube.request("DELETE", f"{CRDS}/{definition['metadata']['name']}")
 
 
-def test_preview_names_the_missing_crd(monitored: Monitored) -> None:
+def test_preview_warns_of_the_missing_crd(monitored: Monitored) -> None:
     result = monitored.without_crds
-    assert result.code != 0
+    assert result.code == 0, result.output
     assert all(fact in result.output for fact in ("monitoring.podMonitor", "Prometheus Operator")), result.output
     result.assert_no_own_traceback()
 

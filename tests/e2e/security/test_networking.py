@@ -116,10 +116,10 @@ def replies_without_certificate(kube: Kube, namespace: str) -> list[str]:
     ]
 
 
-def test_preview_reports_the_missing_crd(stack: Stack) -> None:
-    output = " ".join(stack.run("preview", expect=-1).output.split())
+def test_preview_warns_of_the_missing_crd(stack: Stack) -> None:
+    output = " ".join(stack.run("preview").output.split())
     assert "networking.tls.certificate.issuerRef" in output
-    assert "Install cert-manager" in output
+    assert "cert-manager is not installed" in output
 
 
 @pytest.mark.usefixtures("controller")

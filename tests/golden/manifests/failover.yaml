@@ -1007,7 +1007,7 @@ spec:
         description: 'valkey/queue: too few Sentinels are reachable to authorize a failover.'
         runbook_url: docs/runbook.md#valkeysentinelquorumlost
         summary: The Sentinels cannot fail over.
-      expr: (max(redis_sentinel_master_ckquorum_status{namespace="valkey", master_name="valkey.queue"}) or max(valkey_agent_instance_condition{namespace="valkey", valkey_instance="queue", shard!="", condition="Quorum", status="true"})) == 0
+      expr: (max(redis_sentinel_master_ckquorum_status{namespace="valkey", master_name="redis-master", valkey_instance="queue"}) or max(valkey_agent_instance_condition{namespace="valkey", valkey_instance="queue", shard!="", condition="Quorum", status="true"})) == 0
       for: 2m
       labels:
         namespace: valkey
@@ -1663,7 +1663,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: d498f4ef42a936cf+748a987f0c54806d
+        valkeyctl/revision: 8a276a77bb12158e+0795e0d9d14f9d0f
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1733,7 +1733,7 @@ spec:
         - name: VALKEY_SENTINELS
           value: queue-sentinel-0.queue-sentinel.$(POD_NAMESPACE).svc.cluster.local:26379,queue-sentinel-1.queue-sentinel.$(POD_NAMESPACE).svc.cluster.local:26379,queue-sentinel-2.queue-sentinel.$(POD_NAMESPACE).svc.cluster.local:26379
         - name: VALKEY_SENTINEL_NAME
-          value: $(POD_NAMESPACE).queue
+          value: redis-master
         image: valkey/valkey:9.1.5
         imagePullPolicy: IfNotPresent
         lifecycle:
@@ -1911,7 +1911,7 @@ spec:
         - name: VALKEY_SENTINELS
           value: queue-sentinel-0.queue-sentinel.$(POD_NAMESPACE).svc.cluster.local:26379,queue-sentinel-1.queue-sentinel.$(POD_NAMESPACE).svc.cluster.local:26379,queue-sentinel-2.queue-sentinel.$(POD_NAMESPACE).svc.cluster.local:26379
         - name: VALKEY_SENTINEL_NAME
-          value: $(POD_NAMESPACE).queue
+          value: redis-master
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
         - name: POD_UID
@@ -2195,7 +2195,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: c2479649c0978674
+        valkeyctl/revision: 43b6ce4180f2d045
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2251,6 +2251,8 @@ spec:
           value: /etc/valkey-tls
         - name: CLUSTER_DOMAIN
           value: cluster.local
+        - name: VALKEY_PRIMARY_NAME
+          value: redis-master
         image: valkey/valkey:9.1.5
         imagePullPolicy: IfNotPresent
         lifecycle:

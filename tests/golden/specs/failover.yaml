@@ -14,6 +14,7 @@ valkey:instances:
     allowDowntime: true
     minReplicasToWrite: 1
     sentinel:
+      primaryName: redis-master
       downAfterMilliseconds: 2000
       scheduling: {nodeSelector: {pool: system}}
     monitoring: {podMonitor: true, prometheusRule: true, grafanaDashboard: true, labels: {release: prometheus}}

@@ -61,12 +61,14 @@ class SentinelPod:
         self.state_file = folder / "data" / "sentinel.conf"
         self.process: subprocess.Popen[bytes] | None = None
         self.command_prefix: tuple[str, ...] = ()
+        self.primary_name = ""
 
     def environment(self, program: str) -> dict[str, str]:
         return {
             "PATH": os.environ["PATH"],
             "POD_NAME": self.pod,
             "POD_NAMESPACE": "data",
+            "VALKEY_PRIMARY_NAME": self.primary_name,
             "POD_HOST": self.host,
             "VALKEY_CONFIG_DIR": str(self.folder / "config"),
             "VALKEY_SENTINEL_SECRETS": str(self.folder / "secrets"),

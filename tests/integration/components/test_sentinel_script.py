@@ -99,6 +99,16 @@ def test_invalid_or_foreign_saved_line_is_dropped(pod: SentinelPod, version: str
     assert [valid for valid in VALID_STATE if valid not in config] == []
 
 
+@pytest.mark.parametrize("primary_name", ["", "redis-master"])
+def test_owner_is_kept_only_under_its_current_name(pod: SentinelPod, primary_name: str) -> None:
+    pod.primary_name = primary_name
+    own = {name: VALID_STATE[0].replace(NAME, name) for name in (NAME, "redis-master", "former")}
+    shared = VALID_STATE[0].replace("sessions", "carts")
+    pod.state_file.write_text("\n".join([*own.values(), shared]) + "\n")
+    monitored = [line for line in pod.render_config() if line.startswith("sentinel monitor")]
+    assert monitored == [own[primary_name or NAME], shared]
+
+
 @pytest.mark.parametrize("password", ["", "two\nlines"])
 def test_script_fails_on_empty_or_multiline_password(pod: SentinelPod, password: str) -> None:
     (pod.folder / "secrets" / SENTINEL).write_text(password)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import suppress
@@ -29,6 +28,7 @@ from tests.unit.kube.ownership import owned
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.operations.steps.scale_in import replicas as scale_in
 from valkeyctl.providers.preflight import PreflightProvider
@@ -103,30 +103,20 @@ def put_password(fake: FakeApi, secret: str, password: str) -> None:
     fake.put(f"{NAMESPACE}/secrets/{secret}", {"data": {"password": b64encode(password.encode()).decode()}})
 
 
-@pytest.mark.parametrize(
-    ("password", "refused"),
-    [
-        ("hunter2", r"cannot switch to Secret 'mine'.*cause: its password differs"),
-        (
-            None,
-            r"cannot switch from Secret 'sessions-auth'.*cause: [^\n]*mine",
-        ),
-        (PASSWORD, ""),
-    ],
-    ids=["another", "none", "the same"],
-)
-def test_secret_with_different_password_is_refused(
-    env: GroupEnv, fake: FakeApi, password: str | None, refused: str
+def test_other_password_secret_must_exist_only_by_the_update(
+    env: GroupEnv, fake: FakeApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     env.create()
-    if password:
-        put_password(fake, "mine", password)
-    failures = PreflightProvider().check({}, preflight_inputs(env, client_secret=USER_SECRET)).failures
-    assert len(failures) == bool(refused)
-    if refused:
-        assert re.search(f"auth.passwordSecret: {refused}", failures[0].reason, re.DOTALL)
-        assert "hunter2" not in failures[0].reason
-        assert password or "apply --server-side" in failures[0].reason, "the Secret may exist without the key"
+    inputs = preflight_inputs(env, client_secret=USER_SECRET)
+    assert PreflightProvider().check({}, inputs).failures == []
+    assert "has no Secret 'mine'" in capsys.readouterr().err
+    with pytest.raises(SecretMissingError, match="mine"):
+        PreflightProvider().update("valkey/sessions", preflight_inputs(env), inputs)
+
+    put_password(fake, "mine", "hunter2")
+    assert PreflightProvider().check({}, inputs).failures == []
+    assert "switch to the password in Secret mine" in capsys.readouterr().err
+    PreflightProvider().update("valkey/sessions", preflight_inputs(env), inputs)
 
 
 def test_password_is_not_generated_for_running_servers(env: GroupEnv, fake: FakeApi) -> None:

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 import valkey
 
-from tests.agent.config_sync_env import INSTANCE, NAMESPACE, SECRET, SYSTEM_SECRET, SyncEnv, SyncPod
+from tests.agent.config_sync_env import INSTANCE, NAMESPACE, ROTATION, SECRET, SYSTEM_SECRET, SyncEnv, SyncPod
 from tests.dataplane.servers import PORT, VERSIONS
 from tests.integration.components import sentinel_pod as script
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
@@ -21,13 +21,16 @@ from tests.unit.agent.fakes import eventually
 from tests.unit.kube import pod_builders
 from tests.unit.kube.conftest import fake
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations.changes import assignment
 from valkeyctl.agent.failover.sentinel.client import copy_passwords, remove_expired_passwords
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, OPERATOR, REPLICATION, SENTINEL, password_hash
 from valkeyctl.dataplane.auth.system_secret import EXPIRES_KEY, SystemSecret, decode_data
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 from valkeyctl.kube.secrets import generate_password
+from valkeyctl.operations.steps.auth import secret_switch
 from valkeyctl.operations.steps.auth.rotation import PasswordRotation, is_rotation_due
 
 __all__ = ["fake"]
@@ -117,6 +120,35 @@ def test_password_of_the_user_is_not_rotated(env: SyncEnv) -> None:
     old = current_passwords(env.fake)
     rotation_of(env.fake, client_secret=None).rotate("first")
     assert [user for user, password in current_passwords(env.fake).items() if password == old[user]] == [DEFAULT]
+
+
+def test_old_and_new_pods_accept_both_passwords_until_a_switch_of_the_secret_finishes(env: SyncEnv) -> None:
+    fake, new_pod = env.fake, env.pods[1]
+    api = connect(fake.kubeconfig, None)
+    connection = ConnectionSecretSpec(name="sessions-connection", user=DEFAULT, password_keys=("password",))
+    inputs = assignment({"namespace": NAMESPACE, "instance": INSTANCE})
+    before, after = (
+        replace(inputs, connection_secrets=(replace(connection, password_secret=name),))
+        for name in ("sessions-auth", "sessions-other")
+    )
+    fake.put(SECRET.replace("-auth", "-connection"), secret_object({"password": "first"}))
+    fake.put(SECRET.replace("-auth", "-other"), secret_object({"password": "second"}))
+    fake.remove(SECRET)
+
+    def accepted(pod: SyncPod) -> list[bytes]:
+        return [one for one in (b"first", b"second") if accepted_users(pod.address, PORT, {DEFAULT: one})]
+
+    secret_switch.begin(after, before, api)
+    stop_agent(new_pod)
+    new_pod.stopping.clear()
+    new_pod.start_sync(fake, "sessions-other")
+    rotation_of(fake, client_secret=None).rotate("unrelated")
+    time.sleep(2 * ROTATION.grace_s)
+    assert [accepted(pod) for pod in env.pods] == [[b"first", b"second"]] * 2
+
+    stop_agent(env.pod)  # A rollout would have replaced it, so it must keep the new password.
+    secret_switch.finish(after, api, Mock())
+    eventually(lambda: accepted(new_pod) == [b"second"], lambda: env.logs)
 
 
 @pytest.mark.parametrize("expired", [False, True])

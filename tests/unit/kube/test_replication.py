@@ -64,6 +64,7 @@ def discovery(api: Api, fake: FakeApi) -> SentinelDiscovery:
         {"monitor_as": {"user": "_sentinel", "secretName": "payments", "key": "password"}},
         {"namespace": "elsewhere"},
         {"name": "valkey.payments"},
+        {"name": "mymaster", "set": "payments-sentinel", "credentials": None},
     ],
 )
 def test_tampered_sentinel_config_in_status_is_rejected(changed: dict[str, Any]) -> None:
@@ -141,3 +142,8 @@ def test_sentinels_are_found_again_in_one_round_trip_but_never_by_a_former_selec
     assert list(discovery()) == [sentinel(1)]
     fake.remove(f"{SETS}/sessions-sentinel")
     assert discovery() == {}
+
+
+def test_custom_primary_name_is_trusted_on_own_sentinels() -> None:
+    config = parse_sentinel_config({**INPUTS, "name": "mymaster"}, "valkey")
+    assert trusted_sentinel_config(config, "valkey", "sessions") == config

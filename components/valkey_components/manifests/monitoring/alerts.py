@@ -63,6 +63,7 @@ class AlertScope:
         has_source: Whether the instance replicates a source, so that all its members are replicas.
         max_backup_age_s: The age beyond which a scheduled backup is overdue, or None without a schedule.
         max_drill_age_s: The same for a restore drill.
+        primary_name: The key `sentinel.primaryName`.
     """
 
     namespace: str
@@ -77,6 +78,7 @@ class AlertScope:
     has_backup: bool = False
     max_backup_age_s: int | None = None
     max_drill_age_s: int | None = None
+    primary_name: str | None = None
 
     def series(self, metric: str, *matchers: str) -> str:
         """Return a selector for a metric of the instance's server Pods. Sentinel Pods have no `shard` label."""
@@ -168,7 +170,10 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
         )
     if scope.architecture == FAILOVER and not scope.has_source:
         # Shared Sentinels carry their owner's labels. If none is scraped, the agents' condition still applies.
-        group = f'namespace="{scope.namespace}", master_name="{monitored_name(scope.instance, scope.namespace)}"'
+        name = scope.primary_name or monitored_name(scope.instance, scope.namespace)
+        group = f'namespace="{scope.namespace}", master_name="{name}"'
+        if scope.primary_name:  # Other sets in the namespace may use the same name.
+            group += f', {INSTANCE_TARGET_LABEL}="{scope.instance}"'
         condition = scope.series("valkey_agent_instance_condition", f'condition="{QUORUM}"', 'status="true"')
         yield _Alert(
             "ValkeySentinelQuorumLost",

@@ -162,9 +162,10 @@ class PasswordSync:
             if user not in self._rotations:
                 self._rotations[user] = Rotation(user, self._applied.passwords(user), self, self._local.log)
             rotation = self._rotations[user]
-            current = password if user == DEFAULT else system and system.current(user)
-            staged = rotation.applied.staged if system is None else system.staged(user)
-            rotation.change(current or rotation.applied.current, staged)
+            received = password if user == DEFAULT else system and system.current(user)
+            current = received or rotation.applied.current
+            staged = rotation.applied.staged if system is None else system.overlap(user, current)
+            rotation.change(current, staged)
         for rotation in self._rotations.values():
             rotation.advance()
 

@@ -24,7 +24,7 @@ from valkeyctl.kube.api.errors import ApiNotFoundError, KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.watch import LabelSelector, ObjectWatch
 from valkeyctl.kube.endpointslices import slice_path, withdraw_former_address
-from valkeyctl.kube.labels import SERVICE_LABEL
+from valkeyctl.kube.labels import SERVICE_LABEL, monitored_name
 
 RETRY_S = 1.0
 """Seconds before the addresses are sent again to a Sentinel that has not accepted them."""
@@ -130,7 +130,7 @@ class HostSync:
         addresses = self._dns.published
         expires = int(time.time()) + 2 * DNS_CACHE_S
         patterns = (f"~{host}={address}={expires}" for host, address in addresses.items())
-        store = ("ACL", "SETUSER", f"_addresses.{env.sentinel_name}", "reset", *patterns)
+        store = ("ACL", "SETUSER", f"_addresses.{monitored_name(env.instance, env.namespace)}", "reset", *patterns)
         try:
             passwords = [(env.sentinel_secret / OPERATOR).read_bytes()]
             tls = tls_handshake(env, sentinel)

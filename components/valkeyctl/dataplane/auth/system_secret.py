@@ -52,6 +52,13 @@ class SystemSecret:
         """Return the password that a rotation is about to put into use."""
         return self.data.get(next_key(user), b"")
 
+    def overlap(self, user: str, current: bytes) -> bytes:
+        """Return the password that a server with the password `current` also accepts, for as long as one is staged."""
+        staged = self.staged(user)
+        if staged and staged == current:
+            return self.data.get(previous_key(user), b"")
+        return staged
+
     def previous(self, user: str) -> bytes:
         """Return the previous password while it is valid."""
         return b"" if self._has_expired() else self.data.get(previous_key(user), b"")

@@ -40,7 +40,7 @@ from valkeyctl.operations.apply.stages import StageRunner
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, hold_update_lease, kube_client
-from valkeyctl.operations.steps.auth import secret_distribution
+from valkeyctl.operations.steps.auth import secret_distribution, secret_switch
 from valkeyctl.operations.steps.backup.commands import Backups, describe_contents
 from valkeyctl.operations.steps.config.verify import verify_config, verify_modules
 from valkeyctl.operations.steps.data_loss import await_loss_reports, forget_removed_shards, report_new_losses
@@ -111,7 +111,9 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
                 engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
             # This can change the Pod templates, on which the plan depends.
             prune_stale_managed_fields(api, ref.namespace, discovery.workloads())
+            secret_switch.begin(desired, previous.desired if previous else None, api)
             outputs = _reconcile(topology, context)
+        secret_switch.finish(desired, api, engine)
         write_finished(api, ref.namespace, ref.instance)
         # Only now have the members stopped redirecting clients to these ports.
         release_node_ports(desired, api)

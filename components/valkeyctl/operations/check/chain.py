@@ -30,7 +30,7 @@ from valkeyctl.operations.check import (
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.session import reading_once
 from valkeyctl.operations.observe.surge import has_extra_copy
-from valkeyctl.operations.steps.auth import secret_distribution
+from valkeyctl.operations.steps.auth import secret_distribution, secret_switch
 
 
 class Phase(Flag):
@@ -74,6 +74,7 @@ IDENTITY_CHECKS = (
 #: The checks that the change is safe. They depend on whether it has a downtime.
 SAFETY_CHECKS = (
     Check(immutable.refuse_topology_change, CHECK, needs_servers=True),  # Before the volumes, whose fix would not help.
+    Check(immutable.refuse_primary_name_change, CHECK, needs_servers=True),
     Check(checks.refuse_orphan_removal, CHECK),  # Before the checks that treat orphaned Pods as missing.
     Check(storage.refuse_mismatch_with_existing, CHECK),
     Check(checks.warn_of_adoption, CHECK),
@@ -87,11 +88,13 @@ SAFETY_CHECKS = (
     Check(checks.refuse_downgrade, CHECK, needs_servers=True),
     Check(memory.check_lower_memory, CHECK, needs_servers=True),
     Check(tls.check_own_certificate, CHECK | CREATE | UPDATE),
+    Check(secret_switch.check, CHECK | CREATE | UPDATE, needs_servers=True),
     Check(checks.check_user_secrets, CHECK | CREATE | UPDATE),
     Check(checks.warn_of_newlines, CHECK, needs_servers=True),
     Check(secret_distribution.check, CHECK | CREATE | UPDATE),
     Check(storage.warn_of_missing_classes, CHECK),
     Check(pod_templates.check_pod_templates, CHECK),
+    Check(pod_templates.require_priority_classes, CREATE | UPDATE),
     Check(quota.refuse_growth_beyond_quota, CHECK, needs_servers=True),
 )
 

@@ -6,26 +6,24 @@ A failed check raises a ValkeyctlError, usually ChangeRefusedError. Any check ca
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.dataplane.view import ObservedServer
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, terminating
-from valkeyctl.kube.labels import CLUSTER, WorkloadKind, desired_state_name, secret_name, sentinel_set_name
+from valkeyctl.kube.labels import CLUSTER, WorkloadKind, desired_state_name, sentinel_set_name
 from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.orphans import Orphan, find_orphans
 from valkeyctl.kube.pods.workloads import shard_of
 from valkeyctl.kube.records.status import InstanceStatus, parse_status
 from valkeyctl.kube.secrets import (
-    mounts_password_secret,
-    password_in_use,
-    password_restore_commands,
-    read_credentials,
     read_user_secret,
 )
 from valkeyctl.operations.check.immutable import refuse_fewer_shards, refuse_unsafe
@@ -48,6 +46,9 @@ _CUSTOM_KINDS = {
     "PodMonitor": ("the Prometheus Operator", "monitoring.podMonitor"),
     "PrometheusRule": ("the Prometheus Operator", "monitoring.prometheusRule"),
 }
+#: Seconds to wait for a custom kind. Pulumi reports a CRD as created before the API server serves it.
+CRD_TIMEOUT_S = 5.0
+_POLL_INTERVAL_S = 0.5
 
 
 class KubernetesTooOldError(KubeError):
@@ -57,21 +58,29 @@ class KubernetesTooOldError(KubeError):
 def check_platform(change: Change) -> None:
     """Reject an unsupported Kubernetes version, and objects of a custom kind that the API server does not serve.
 
-    Uses API discovery, which needs no RBAC rule for CustomResourceDefinitions.
+    In `check`, the latter is a warning. Uses API discovery, which needs no RBAC rule for CustomResourceDefinitions.
     """
     api = change.new.api
     objects = change.new.objects
     check_kubernetes_version(api)
+    timeout_s = 0.0 if change.is_planning else CRD_TIMEOUT_S
     for api_version, kind in sorted({(item.api_version, item.kind) for item in objects if item.kind in _CUSTOM_KINDS}):
-        served: list[Object] = (api.find(f"/apis/{api_version}") or {}).get("resources") or []
-        if not any(resource.get("kind") == kind for resource in served):
-            project, key = _CUSTOM_KINDS[kind]
-            raise ChangeRefusedError(
-                f"cannot create a {kind}, because its CustomResourceDefinition is not installed",
-                where=key,
-                cause=f"the API server does not serve {kind} in {api_version}",
-                remedy=f"Install {project} before you deploy this instance, or remove `{key}`.",
-            )
+        if Poll(f"the CRD of {kind}", timeout_s, _POLL_INTERVAL_S).until(partial(_is_served, api, api_version, kind)):
+            continue
+        project, key = _CUSTOM_KINDS[kind]
+        error = ChangeRefusedError(
+            f"the {kind} CustomResourceDefinition of {project} is not installed",
+            where=key,
+            cause=f"the API server does not serve {kind} in {api_version}",
+            remedy=f"Install {project} first, or remove `{key}`. If this program installs it, add that resource to "
+            "the instance's `depends_on`.",
+        )
+        change.report_missing(error)
+
+
+def _is_served(api: Api, api_version: str, kind: str) -> bool:
+    served: list[Object] = (api.find(f"/apis/{api_version}") or {}).get("resources") or []
+    return any(resource.get("kind") == kind for resource in served)
 
 
 def refuse_foreign_objects(change: Change) -> None:
@@ -97,11 +106,10 @@ def warn_of_adoption(change: Change) -> None:
 
 
 def refuse_unsafe_changes(change: Change) -> None:
-    """Reject changes that lose data without `allow_data_loss`, and a Secret whose password the servers do not use."""
+    """Reject changes that lose data without `allow_data_loss`."""
     new = change.new
     status = change.new.read_status()
     refuse_unsafe(change, status, runs=bool(change.running))
-    _refuse_password_change(new, status, change.running)
     last_status = status or _retained_status(new)
     refuse_without_last_primaries(new, last_status.primaries)
     if new.shards is not None and change.is_new and status is None:
@@ -179,47 +187,6 @@ def refuse_downgrade(change: Change) -> None:
     )
 
 
-def _refuse_password_change(new: PreflightInputs, status: InstanceStatus | None, servers: Sequence[Object]) -> None:
-    """Refuse to switch a running instance to a Secret that holds a different password, or none.
-
-    Rotation within one Secret is safe: servers reload the mounted password and accept the old one as well for a while.
-    A different Secret causes a rollout, in which old and new Pods would accept different passwords.
-
-    The current Secret is taken from `servers`, the running Pods. The status is not reliable for this, because an update
-    that failed on this very change may have written the new spec there. Raises ChangeRefusedError or KubeError.
-    """
-    api = new.api
-    credentials = new.client_secret
-    if credentials is None or status is None or not status.formed or status.destroying:
-        return
-    old = password_in_use(servers)
-    if old is None or old == credentials:
-        return
-    try:
-        desired = read_credentials(api, new.namespace, credentials, instance=new.instance)
-    except SecretMissingError as error:
-        matching_pods = [pod for pod in servers if mounts_password_secret(pod, old["secretName"])]
-        name = str(credentials["secretName"])
-        key = str(credentials.get("key") or "password")
-        owner = new.owner if name == secret_name(new.instance) else ""
-        raise ChangeRefusedError(
-            f"cannot switch from Secret '{old['secretName']}', whose password the running servers use",
-            where="auth.passwordSecret",
-            cause=error.problem,
-            remedy="Revert `auth`, or copy the current password first:\n"
-            + password_restore_commands(new.namespace, matching_pods, name, key, owner=owner),
-        ) from error
-    with suppress(SecretMissingError):  # Without the old Secret, the passwords cannot be compared.
-        if read_credentials(api, new.namespace, old).password != desired.password:
-            raise ChangeRefusedError(
-                f"cannot switch to Secret '{credentials['secretName']}'",
-                where="auth.passwordSecret",
-                cause="its password differs from the one that the running servers use",
-                remedy=f"Revert `auth`. Or copy the current password from Secret '{old['secretName']}' into the new "
-                "Secret, run `pulumi up`, and then change the password there.",
-            )
-
-
 def check_user_secrets(change: Change) -> None:
     """Raise SecretMissingError if a user's Secret is missing, or has none of the user's keys. In `check`, only warn."""
     new = change.new
@@ -229,9 +196,7 @@ def check_user_secrets(change: Change) -> None:
         try:
             read_user_secret(new.api, new.namespace, user)
         except SecretMissingError as error:
-            if not change.is_planning:
-                raise
-            change.engine.warn(f"{error.problem}; the password must exist before `pulumi up`")
+            change.report_missing(error)
 
 
 def warn_of_newlines(change: Change) -> None:

@@ -23,7 +23,7 @@ from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.check.surge import foreseen_plan
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.props import Props, is_unknown
-from valkeyctl.operations.inputs.session import api_server_of
+from valkeyctl.operations.inputs.session import api_server_of, read_published_state
 from valkeyctl.operations.steps.teardown import RETAINED_STATE_ANNOTATION
 
 _RECREATED_EMPTY = "Pulumi would delete the instance with its data and create an empty one"
@@ -137,6 +137,25 @@ def refuse_access_change(change: Change) -> None:
             cause="the Sentinels would lose contact with a running primary and replace it",
             remedy="Apply `sentinels: false` first. Then change `type`, `ports` or `hostnames`, and restore it.",
         )
+
+
+def refuse_primary_name_change(change: Change) -> None:
+    """Raise ChangeRefusedError if the same Sentinels would monitor an existing instance under another name.
+
+    Sentinel cannot rename a primary, and under two names it would run two independent failovers (ADR 0016).
+    """
+    new = change.new
+    after = new.sentinels
+    published = read_published_state(new.api, new) if after else None
+    before = published.sentinel_config if published else None
+    if before is None or after is None or before.set_name != after.set_name or before.name == after.name:
+        return
+    raise ChangeRefusedError(
+        f"cannot rename the primary from {before.name} to {after.name}",
+        where="sentinel.primaryName",
+        cause="Sentinel has no command for that, and clients that query the previous name would find no primary",
+        remedy="Revert the change, or replace the Sentinels: see docs/how-to/manage-sentinels.md#name-the-primary.",
+    )
 
 
 def _monitored_addresses(inputs: PreflightInputs) -> Mapping[str, tuple[object, ...]]:

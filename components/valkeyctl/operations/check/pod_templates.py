@@ -23,7 +23,6 @@ from valkeyctl.kube.labels import WorkloadKind, primary_service_name, replicas_s
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
 from valkeyctl.kube.pods.mutations import mutable_fields, with_mutations
 from valkeyctl.operations.inputs.change import Change, PodTemplate, PreflightInputs
-from valkeyctl.operations.inputs.engine import Engine
 
 OPENSHIFT_API = "/apis/security.openshift.io"
 _CRON_JOB = "CronJob"
@@ -66,7 +65,7 @@ def check_pod_templates(change: Change) -> None:
         return
     rejected: list[tuple[PodTemplate, ApiError]] = []
     for pod in new.pod_templates:
-        error = _dry_run(new.api, new.namespace, pod, engine)
+        error = _dry_run(change, pod)
         if error is None:
             continue
         if rejection_of(error.cause) is not Rejection.QUOTA_FULL:
@@ -86,27 +85,48 @@ def check_pod_templates(change: Change) -> None:
         )
 
 
-def _dry_run(api: Api, namespace: str, pod: PodTemplate, engine: Engine) -> ApiError | None:
+def changes_priority_class(change: Change) -> bool:
+    """Return whether the Pod templates name other PriorityClasses than before. Pure."""
+    before = {_priority_class(pod) for pod in change.old.pod_templates}
+    after = {_priority_class(pod) for pod in change.new.pod_templates}
+    return before - {""} != after - {""}
+
+
+def require_priority_classes(change: Change) -> None:
+    """Raise PodRejectedError if a new PriorityClass, of which `check` has only warned, is still missing. Read-only."""
+    if changes_priority_class(change):
+        for pod in filter(_priority_class, change.new.pod_templates):
+            _dry_run(change, pod)
+
+
+def _priority_class(pod: PodTemplate) -> str:
+    return pod.template["spec"].get("priorityClassName") or ""
+
+
+def _dry_run(change: Change, pod: PodTemplate) -> ApiError | None:
     """Return the API server's rejection of the Pod, or None if the Pod is valid or the result is inconclusive."""
+    api = change.new.api
+    namespace = change.new.namespace
     manifest = _pod_manifest(pod)
     if not _service_account_exists(api, namespace, manifest):
         # The update creates it. Until then, the namespace's default ServiceAccount takes its place.
         manifest["spec"].pop("serviceAccountName", None)
     error = _create(api, path_of("v1", "pods", namespace), manifest)
     if error is not None and rejection_of(error.cause) is Rejection.NO_PRIORITY_CLASS:
-        # Only a warning, because the same update may create the class.
-        missing = manifest["spec"].pop("priorityClassName", "")
-        engine.warn(
-            f"{pod.spec_key('scheduling.priorityClassName')}: PriorityClass {missing!r} does not exist, and no Pod can "
-            "be created until it does"
+        missing = PodRejectedError(
+            f"PriorityClass {_priority_class(pod)!r} does not exist",
+            where=pod.spec_key("scheduling.priorityClassName"),
+            remedy="Create it, or correct the name. If this program creates it, add it to the instance's `depends_on`.",
         )
+        change.report_missing(missing)
+        manifest["spec"].pop("priorityClassName", None)
         error = _create(api, path_of("v1", "pods", namespace), manifest)
     if error is None or isinstance(error, ApiInvalidError):
         return error
     if isinstance(error, ApiNotFoundError):
         return _validate_without_namespace(api, manifest)
     if not isinstance(error, ApiForbiddenError) or not _may_create(api, namespace=namespace, resource="pods"):
-        engine.info(f"skipped the dry run of the Pods of {pod.workload}: {error.cause}")
+        change.engine.info(f"skipped the dry run of the Pods of {pod.workload}: {error.cause}")
         return None
     # A new namespace gets its ServiceAccount in a moment.
     return None if rejection_of(error.cause) is Rejection.NO_SERVICE_ACCOUNT else error

@@ -64,9 +64,7 @@ def check_certificates(change: Change, tls: TlsInputs) -> None:
     try:
         result = verify_certificates(read_certificates(new.api, new.namespace, secret), [*members, *services])
     except SecretMissingError as error:
-        if not change.is_planning:
-            raise
-        engine.warn(f"{error.where}: {error.problem}. It must exist before `pulumi up` creates the first Pod.")
+        change.report_missing(error)
         return
     if result.problem:
         raise ChangeRefusedError(

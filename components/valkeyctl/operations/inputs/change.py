@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
+from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import (
@@ -287,6 +288,13 @@ class Change:
         """Parse the properties. The owners in `olds` become former owners. Raises DecodeError."""
         new = parse_preflight({**news, "former_owners": owners(olds, news)[1:]})
         return cls(parse_preflight(olds), new, engine, is_new=not olds, is_in_state=is_in_state)
+
+    def report_missing(self, error: ValkeyctlError) -> None:
+        """Raise the error about a missing object. In `check`, only warn, because the program may create it first."""
+        if not self.is_planning:
+            raise error
+        where = f"{error.where}: " if error.where else ""
+        self.engine.warn(f"{where}{error.problem}. `pulumi up` fails unless the program creates it first.")
 
     @property
     def as_pause(self) -> PreflightInputs:

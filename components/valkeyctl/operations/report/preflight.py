@@ -12,7 +12,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member, join_names, one_line
 from valkeyctl.kube.labels import FAILOVER, REPLICA
-from valkeyctl.operations.check import lost, prefetch, storage, surge, volumes
+from valkeyctl.operations.check import lost, pod_templates, prefetch, storage, surge, volumes
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.session import reading_once
 from valkeyctl.operations.steps.pause import describe_pause
@@ -45,7 +45,7 @@ def preview(change: Change) -> bool:
             change.engine.log_planned(_RECREATE_LOST, warn=True)
     for line in (*changes, *pending):
         change.engine.log_planned(line)
-    return is_lost or bool(pending) or _has_trial(change)
+    return is_lost or bool(pending) or pod_templates.changes_priority_class(change) or _has_trial(change)
 
 
 def _has_trial(change: Change) -> bool:

@@ -6,12 +6,16 @@ import pytest
 
 from tests.unit.components.recording import declare
 from tests.unit.kube.fake_api import DISCOVERY, FakeApi
+from tests.unit.operations.changes import assignment, change
 from tests.unit.operations.preflight.inputs import storage_inputs
 from tests.unit.providers.instance import OBJECTS, props
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.ownership import ObjectRef, delete_owned
+from valkeyctl.kube.records.desired_state import write_desired_state
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
+from valkeyctl.operations.check import checks
 from valkeyctl.operations.check.checks import (
     KubernetesTooOldError,
     check_kubernetes_version,
@@ -54,13 +58,32 @@ def test_old_version_is_refused_in_check_create_and_update(fake: FakeApi, versio
 CERTIFICATE = {"apiVersion": "cert-manager.io/v1", "kind": "Certificate", "name": "sessions-cert"}
 
 
-def test_preview_fails_until_the_crd_is_installed(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_crd_is_a_warning_in_the_preview_and_refused_by_the_update(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(checks, "CRD_TIMEOUT_S", 0.0)
     inputs = {**storage_inputs(fake, 1), "objects": [CERTIFICATE]}
-    (failure,) = PreflightProvider().check({}, inputs).failures
-    for fact in ("networking.tls.certificate.issuerRef", "Certificate in cert-manager.io/v1", "Install cert-manager"):
-        assert fact in failure.reason
-    monkeypatch.setitem(DISCOVERY, "cert-manager.io/v1", [("certificates", "Certificate")])
     assert PreflightProvider().check({}, inputs).failures == []
+    assert "networking.tls.certificate.issuerRef" in capsys.readouterr().err
+    with pytest.raises(ChangeRefusedError, match=r"Certificate in cert-manager\.io/v1.*Install cert-manager"):
+        PreflightProvider().create(inputs)
+    monkeypatch.setitem(DISCOVERY, "cert-manager.io/v1", [("certificates", "Certificate")])
+    checks.check_platform(change({}, inputs))
+
+
+def test_primary_name_changes_only_with_the_sentinels(fake: FakeApi, api: Api) -> None:
+    own = {"name": "mymaster", "set": "sessions-sentinel", "replicas": 3, "quorum": 2}
+    write_desired_state(
+        api, "valkey", assignment(props(fake, sentinel=own, architecture="failover")).published(formed=True)
+    )
+
+    def failures(**changes: str) -> str:
+        inputs = props(fake, objects=[], architecture="failover", sentinels=own | changes)
+        return "".join(failure.reason for failure in PreflightProvider().check({}, inputs).failures)
+
+    assert failures() == ""
+    assert failures(name="valkey.sessions", set="shared-sentinel") == ""
+    assert "from mymaster to valkey.sessions" in failures(name="valkey.sessions")
 
 
 def test_instance_can_be_deleted_after_the_crd_was_removed(api: Api) -> None:

@@ -142,6 +142,16 @@ def test_missing_priority_class_warns_and_the_rest_is_checked(
     assert "scheduling.priorityClassName: PriorityClass 'databases'" in capsys.readouterr().err
 
 
+def test_update_refuses_a_priority_class_that_is_still_missing(admission: Admission) -> None:
+    admission.respond = lambda _path, _pod: (403, f"{FORBIDDEN}no PriorityClass with name databases was found")
+    news = admission.inputs()
+    olds = news | {"pod_templates": news["pod_templates"].replace("databases", "former")}
+    assert not PreflightProvider().diff("id", news, news).changes
+    assert PreflightProvider().diff("id", olds, news).changes
+    with pytest.raises(PodRejectedError, match="PriorityClass 'databases'"):
+        PreflightProvider().update("id", olds, news)
+
+
 @pytest.mark.parametrize(
     ("old", "new", "kept"),
     [

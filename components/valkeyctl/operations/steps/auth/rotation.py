@@ -130,7 +130,9 @@ class PasswordRotation:
 
     @property
     def _users(self) -> Sequence[str]:
-        return (DEFAULT, *(SENTINEL_SET_USERS if self.sentinels else INSTANCE_USERS))
+        """The users with a generated password. The keys of any other `default` belong to `secret_switch`."""
+        system_users = SENTINEL_SET_USERS if self.sentinels else INSTANCE_USERS
+        return (DEFAULT, *system_users) if self.client_secret else system_users
 
     def _stage(self, secret: Object) -> Object:
         """Add new passwords, and a copy of those that they replace. Return the updated Secret."""
@@ -138,6 +140,8 @@ class PasswordRotation:
         if self.client_secret is not None:
             current[DEFAULT] = decode_data(self.api.get(self._path(self.client_secret)))[PASSWORD_KEY]
         data: dict[str, bytes | None] = {EXPIRES_KEY: None}
+        if next_key(DEFAULT) not in current:
+            data[previous_key(DEFAULT)] = None  # Without an expiry, it would become valid again.
         for user in self._users:
             data[previous_key(user)] = current.get(user)
             data[next_key(user)] = generate_password().encode() if user in current else None

@@ -138,9 +138,7 @@ def check(change: Change) -> None:
     for namespace in sorted({target.namespace for target in after} - {new.namespace}):
         with suppress(ApiForbiddenError):  # The deployer need not be allowed to read the namespace itself.
             if api.find(path_of("v1", "namespaces", None, namespace)) is None:
-                if not change.is_planning:
-                    raise _missing_namespace(namespace)
-                engine.warn(str(_missing_namespace(namespace)))
+                change.report_missing(_missing_namespace(namespace))
     for target in after:
         with _explaining(target):
             target.find(api, new.owners)
