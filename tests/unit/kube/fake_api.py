@@ -72,6 +72,7 @@ class FakeApi:
         admission: Maps the old and new object to the reason why an update or its dry run is refused, or to "".
         compacted: Watches that start at or below this resourceVersion get 410 Gone.
         cut: Increment this to end all open watches.
+        stalled: Whether watches stay open, but lose their events.
     """
 
     def __init__(self) -> None:
@@ -90,6 +91,7 @@ class FakeApi:
         self._connections: list[socket.socket] = []
         self.compacted = 0
         self.cut = 0
+        self.stalled = False
         self._changes: list[tuple[int, str, Object]] = []
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
@@ -170,6 +172,7 @@ class FakeApi:
 
     def close(self) -> None:
         """Stop the server and shut down its open connections. Idempotent."""
+        self.cut += 1
         self._server.shutdown()
         self._server.server_close()
         for connection in self._connections:
@@ -241,16 +244,14 @@ class FakeApi:
     def events(self, collection: str, query: dict[str, str]) -> Iterator[Object]:
         """Yield the watch events of a collection until the watch times out or `cut` changes."""
         selected = query.get("fieldSelector")
+        labels = query.get("labelSelector")
         until = time.monotonic() + int(query["timeoutSeconds"])
         with self._lock:
             cut, after = self.cut, int(query.get("resourceVersion") or 0)
+            matches = self._list(collection, query)[1]["items"]
+            known = {item["metadata"]["name"] for item in matches}
             if not after:
                 after = self._version
-                matches = [
-                    o
-                    for p, o in self.objects.items()
-                    if p.rpartition("/")[0] == collection and _matches_fields(o, selected)
-                ]
                 current: list[Object] = [{"type": "ADDED", "object": item} for item in matches]
             elif after <= self.compacted:
                 current = [{"type": "ERROR", "object": self._status(410, "too old resource version", "Expired")[1]}]
@@ -259,12 +260,22 @@ class FakeApi:
         yield from current
         while time.monotonic() < until and self.cut == cut:
             with self._lock:
-                self._changed.wait(0.05)
+                if after == self._version:
+                    self._changed.wait(0.05)
+                    continue
                 new_events = [
                     e for version, path, e in self._changes if version > after and path.startswith(f"{collection}/")
                 ]
                 after = self._version
-            yield from (event for event in new_events if _matches_fields(event["object"], selected))
+            for event in () if self.stalled else new_events:
+                item = event["object"]
+                name = item["metadata"]["name"]
+                if _matches_fields(item, selected) and _matches_labels(item, labels):
+                    known.add(name)
+                    yield event
+                elif name in known:
+                    known.remove(name)
+                    yield {"type": "DELETED", "object": item}
 
     @property
     def now(self) -> int:

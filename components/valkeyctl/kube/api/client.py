@@ -11,7 +11,7 @@ import re
 from collections.abc import Generator, Iterator, Mapping
 from copy import copy
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 from urllib.parse import quote, urlencode, urlsplit
 
 import urllib3
@@ -88,6 +88,14 @@ class ResponseStream:
             self._response.shutdown()
 
 
+class Lister(Protocol):
+    """A source of collections: the API server, or a view of it."""
+
+    def items(self, path: str, query: Mapping[str, Any] | None = None) -> list[Object]:
+        """Return the objects under `path` that match `query`. Raises KubeError."""
+        ...
+
+
 class Api:
     """A thread-safe client for one API server and one user, with pooled connections.
 
@@ -132,6 +140,12 @@ class Api:
         """Return a client that shares these connections, and sends no read whose response is in `snapshot`."""
         api = copy(self)
         api._snapshot = snapshot  # noqa: SLF001 - a copy of this object
+        return api
+
+    def with_own_connections(self) -> Api:
+        """Return a client that shares only the credentials, and neither uses nor fails these connections."""
+        api = Api(self.target)
+        api.connection.credentials = self.connection.credentials
         return api
 
     def load_credentials(self) -> None:
@@ -252,7 +266,10 @@ class Api:
         raise failures[-1]
 
     def _send(self, method: str, path: str, body: Object, content: str = "application/json") -> Object:
-        return self._request(method, path, body, {"Accept": "application/json", "Content-Type": content})
+        try:
+            return self._request(method, path, body, {"Accept": "application/json", "Content-Type": content})
+        finally:
+            self.connection.record_write(path)  # A request that has failed may still have taken effect.
 
     def _request(self, method: str, path: str, body: Object | None, headers: dict[str, str]) -> Object:
         send = partial(self._exchange, method, path, body, headers)

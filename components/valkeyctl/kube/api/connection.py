@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import socket
 import ssl
 import threading
@@ -26,6 +27,7 @@ from valkeyctl.kube.api.kubeconfig import ApiTarget
 
 FAIL_FAST_S = 3.0
 _SOCKS_SCHEMES = ("socks5", "socks5h")
+_COLLECTION = re.compile(r"[^?]*?/namespaces/[^/?]+/[^/?]+")
 
 
 class ApiConnection:
@@ -39,6 +41,7 @@ class ApiConnection:
         self._certificate: str | None = None
         self._unreachable_until = float("-inf")
         self._last_error: ApiUnreachableError | None = None
+        self._written_at: dict[str, float] = {}
 
     def connections(self, credential: Credential) -> urllib3.PoolManager:
         """Return the connection pool. Creates a new one if the client certificate has changed."""
@@ -69,6 +72,16 @@ class ApiConnection:
             connection.connect()
             on_failure.pop_all()
         return cast("socket.socket", connection.sock)
+
+    def record_write(self, path: str) -> None:
+        """Record that a request that may have changed the object at `path` has just ended."""
+        if collection := _COLLECTION.match(path):
+            with self._lock:
+                self._written_at[collection[0]] = time.monotonic()
+
+    def written_at(self, collection: str) -> float:
+        """Return the monotonic time of the last write under the path of a namespaced collection, or minus infinity."""
+        return self._written_at.get(collection, float("-inf"))
 
     def mark_unreachable(self, error: ApiUnreachableError) -> None:
         """Record that the server is unreachable, so that `fail_fast` repeats `error` for `FAIL_FAST_S` seconds."""

@@ -1,4 +1,4 @@
-"""A watch on one named object.
+"""A reconnecting watch, and its use for one named object.
 
 RBAC can grant `watch` on a single name if the request selects that name, so `list` is not needed. Each request ends
 after a few minutes, and the next one resumes from the last resourceVersion. If that version has expired, the watch
@@ -11,8 +11,9 @@ import json
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Self
 
 from valkeyctl.kube.api.client import Api, ResponseStream
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiUnreachableError, KubeError
@@ -35,7 +36,120 @@ class LabelSelector(str):
     __slots__ = ()
 
 
-class ObjectWatch:
+class Watch(ABC):
+    """A reconnecting watch on the objects under the API path `collection` that the query `selector` matches."""
+
+    def __init__(
+        self,
+        api: Api,
+        collection: str,
+        selector: Mapping[str, str],
+        *,
+        name: str,
+        backoff_s: tuple[float, float] = WATCH_BACKOFF_S,
+        access_pending: bool = False,
+    ) -> None:
+        self._api = api
+        self._collection = collection
+        self._name = name
+        self._selector = selector
+        self._access_pending = access_pending
+        self._backoff_range_s = backoff_s
+        self._version = ""
+        self._stopped = threading.Event()
+        self._stream: ResponseStream | None = None
+        self._failures = 0
+
+    def start(self) -> Self:
+        """Call `run` in a new daemon thread, and return this watch."""
+        threading.Thread(target=self.run, name=f"watch {self._name}", daemon=True).start()
+        return self
+
+    def run(self) -> None:
+        """Watch until `stop` is called. API errors are retried, and other errors propagate."""
+        while not self._stopped.is_set():
+            started_at = time.monotonic()
+            try:
+                self._request()
+            except KubeError as error:
+                if self._stopped.is_set():
+                    return
+                self._failures += 1
+                self._failed(error)
+                self._stopped.wait(self._backoff_s(error))
+            else:
+                # Limit the request rate in case a proxy closes every request immediately.
+                self._stopped.wait(max(0.0, started_at + self._backoff_range_s[0] - time.monotonic()))
+
+    def stop(self) -> None:
+        """Make `run` return soon. Thread-safe and idempotent."""
+        self._stopped.set()
+        stream = self._stream
+        if stream is not None:
+            stream.close()
+
+    def _request(self) -> None:
+        query: dict[str, Any] = {
+            "watch": "true",
+            **self._selector,
+            "allowWatchBookmarks": "true",
+            "timeoutSeconds": random.randint(*WATCH_DURATION_S),  # noqa: S311 - jitter, not cryptography
+        }
+        if self._version:
+            query["resourceVersion"] = self._version
+        with self._api.stream(self._collection, query, read_timeout_s=WATCH_READ_TIMEOUT_S) as stream:
+            self._stream = stream
+            if self._stopped.is_set():  # `stop` has missed this stream.
+                return
+            self._accepted()
+            for event in _events(stream):
+                if self._stopped.is_set():
+                    return
+                self._failures = 0
+                if not self._handle_event(event):
+                    return
+
+    def _handle_event(self, event: Object) -> bool:
+        """Handle one watch event, and return whether to keep reading this request."""
+        kind = event.get("type")
+        payload = event.get("object") or {}
+        if kind == "ERROR":
+            # After any error, the resourceVersion is unreliable. Without one, the next request sends the current state.
+            self._version = ""
+            if int(payload.get("code") or 0) == _GONE:
+                return False
+            raise ApiError(
+                f"the API server ended the watch on {self._name}",
+                cause=str(payload.get("message") or payload.get("reason") or ""),
+                status=int(payload.get("code") or 0),
+            )
+        self._version = str((payload.get("metadata") or {}).get("resourceVersion") or self._version)
+        if kind in ("ADDED", "MODIFIED", "DELETED"):
+            self._changed(payload, is_deleted=kind == "DELETED")
+        return True
+
+    def _backoff_s(self, error: KubeError) -> float:
+        if isinstance(error, ApiError) and error.status == _GONE:
+            self._version = ""
+        if isinstance(error, ApiForbiddenError) and not self._access_pending:
+            return FORBIDDEN_BACKOFF_S
+        first, longest = self._backoff_range_s
+        delay: float = min(longest, first * 2 ** min(self._failures - 1, 10))
+        return delay * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
+
+    @abstractmethod
+    def _accepted(self) -> None:
+        """Handle the start of a response."""
+
+    @abstractmethod
+    def _changed(self, item: Object, *, is_deleted: bool) -> None:
+        """Handle an event. An object that no longer matches the selector counts as deleted."""
+
+    def _failed(self, error: KubeError) -> None:  # noqa: B027 - optional
+        """Handle an error that has ended a request early."""
+
+
+class ObjectWatch(Watch):
     """A reconnecting watch on the object `name` under the API path `collection`.
 
     The callbacks run in the thread that `start` creates, or that calls `run`:
@@ -61,98 +175,22 @@ class ObjectWatch:
         backoff_s: tuple[float, float] = WATCH_BACKOFF_S,
         access_pending: bool = False,
     ) -> None:
-        self._api = api
-        self._collection = collection
-        self._name = name
         by_label = isinstance(name, LabelSelector)
-        self._selector = {"labelSelector": name} if by_label else {"fieldSelector": f"metadata.name={name}"}
-        self._access_pending = access_pending
+        selector = {"labelSelector": name} if by_label else {"fieldSelector": f"metadata.name={name}"}
+        super().__init__(api, collection, selector, name=name, backoff_s=backoff_s, access_pending=access_pending)
         self._on_change = on_change
         self._on_error = on_error
         self._on_recovery = on_recovery
-        self._backoff_range_s = backoff_s
-        self._version = ""
-        self._stopped = threading.Event()
-        self._stream: ResponseStream | None = None
-        self._failures = 0
 
-    def start(self) -> ObjectWatch:
-        """Call `run` in a new daemon thread, and return this watch."""
-        threading.Thread(target=self.run, name=f"watch {self._name}", daemon=True).start()
-        return self
+    def _accepted(self) -> None:
+        if self._failures:
+            self._on_recovery()
 
-    def run(self) -> None:
-        """Watch until `stop` is called. API errors go to `on_error`; other errors of the callbacks propagate."""
-        while not self._stopped.is_set():
-            started_at = time.monotonic()
-            try:
-                self._request()
-            except KubeError as error:
-                if self._stopped.is_set():
-                    return
-                self._failures += 1
-                self._on_error(error)
-                self._stopped.wait(self._backoff_s(error))
-            else:
-                # Limit the request rate in case a proxy closes every request immediately.
-                self._stopped.wait(max(0.0, started_at + self._backoff_range_s[0] - time.monotonic()))
+    def _changed(self, item: Object, *, is_deleted: bool) -> None:
+        self._on_change(None if is_deleted else item)
 
-    def stop(self) -> None:
-        """Make `run` return soon. Thread-safe and idempotent."""
-        self._stopped.set()
-        stream = self._stream
-        if stream is not None:
-            stream.close()
-
-    def _request(self) -> None:
-        query: dict[str, Any] = {
-            "watch": "true",
-            **self._selector,
-            "allowWatchBookmarks": "true",
-            "timeoutSeconds": random.randint(*WATCH_DURATION_S),  # noqa: S311 - jitter, not cryptography
-        }
-        if self._version:
-            query["resourceVersion"] = self._version
-        with self._api.stream(self._collection, query, read_timeout_s=WATCH_READ_TIMEOUT_S) as stream:
-            self._stream = stream
-            if self._failures:
-                self._on_recovery()
-            for event in _events(stream):
-                if self._stopped.is_set():
-                    return
-                self._failures = 0
-                if not self._handle_event(event):
-                    return
-
-    def _handle_event(self, event: Object) -> bool:
-        """Handle one watch event, and return whether to keep reading this request."""
-        kind = event.get("type")
-        payload = event.get("object") or {}
-        if kind == "ERROR":
-            # After any error, the resourceVersion is unreliable. Without one, the next request sends the current state.
-            self._version = ""
-            if int(payload.get("code") or 0) == _GONE:
-                return False
-            raise ApiError(
-                f"the API server ended the watch on {self._name}",
-                cause=str(payload.get("message") or payload.get("reason") or ""),
-                status=int(payload.get("code") or 0),
-            )
-        self._version = str((payload.get("metadata") or {}).get("resourceVersion") or self._version)
-        if kind in ("ADDED", "MODIFIED"):
-            self._on_change(payload)
-        elif kind == "DELETED":
-            self._on_change(None)
-        return True
-
-    def _backoff_s(self, error: KubeError) -> float:
-        if isinstance(error, ApiError) and error.status == _GONE:
-            self._version = ""
-        if isinstance(error, ApiForbiddenError) and not self._access_pending:
-            return FORBIDDEN_BACKOFF_S
-        first, longest = self._backoff_range_s
-        delay: float = min(longest, first * 2 ** min(self._failures - 1, 10))
-        return delay * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
+    def _failed(self, error: KubeError) -> None:
+        self._on_error(error)
 
 
 def _events(stream: ResponseStream) -> Iterator[Object]:

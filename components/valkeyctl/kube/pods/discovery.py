@@ -57,6 +57,13 @@ class PodDiscovery(ABC, Generic[M]):
         found = (self._endpoint(pod) for pod in self.pods())
         return {endpoint.member: endpoint for endpoint in found if endpoint is not None}
 
+    def items(self, path: str, query: Mapping[str, Any] | None = None) -> list[Object]:
+        """List a collection on behalf of the other methods."""
+        return self.api.items(path, query)
+
+    def expire(self) -> None:
+        """Make the next reads bypass the watched view, if there is one. Call it before planning a destructive step."""
+
     def existing_members(self) -> tuple[M, ...]:
         """Return the sorted members that a workload requests or that still have a Pod."""
         requested = map(self._member_named, _requested_pods(self.workloads()))
@@ -73,7 +80,7 @@ class PodDiscovery(ABC, Generic[M]):
     def terminating_claims(self) -> frozenset[str]:
         """Return the names of the namespace's PVCs that are being deleted, or none if RBAC forbids listing them."""
         try:
-            claims = read_claims(self.api, self.namespace)
+            claims = read_claims(self, self.namespace)
         except ApiForbiddenError:
             return frozenset()
         return frozenset(name for name, claim in claims.items() if claim.terminating)
@@ -99,7 +106,7 @@ class PodDiscovery(ABC, Generic[M]):
         """Return the Pod's endpoint, or None if no connection should be attempted."""
 
     def _list_pods(self, label_selector: str) -> list[Object]:
-        pods = self.api.items(path_of("v1", "pods", self.namespace), {"labelSelector": label_selector})
+        pods = self.items(path_of("v1", "pods", self.namespace), {"labelSelector": label_selector})
         by_member: dict[M, list[Object]] = {}
         for pod in pods:
             if (member := self.member_of(pod)) is not None:
@@ -146,7 +153,7 @@ class MemberDiscovery(PodDiscovery[Member]):
 
     def workloads(self) -> list[Object]:
         """List the instance's StatefulSets or, if it has none, its Deployments."""
-        by_kind = (list_workloads(self.api, kind, self.namespace, selector(self.instance)) for kind in WorkloadKind)
+        by_kind = (list_workloads(self, kind, self.namespace, selector(self.instance)) for kind in WorkloadKind)
         return next(filter(None, by_kind), [])
 
     def workload_of(self, member: Member, kind: WorkloadKind) -> str:

@@ -567,6 +567,8 @@ def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery
     """
     if spec.persistent or not view.missing or not ClusterState(spec, view).must_wait_for:
         return view
+    if spec.formed:
+        discovery.expire()
     pods = discovery.pods()
     may_have_data = {
         discovery.member_of(pod) for pod in pods if terminating(pod) or server_has_run(pod.get("status") or {})

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.client import Api, Lister
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import Object, age_s, path_of, terminating, timestamp
 from valkeyctl.kube.api.quantity import quantity
@@ -69,7 +69,7 @@ def claims_path(namespace: str) -> str:
     return path_of("v1", "persistentvolumeclaims", namespace)
 
 
-def read_claims(api: Api, namespace: str) -> dict[str, Claim]:
+def read_claims(api: Lister, namespace: str) -> dict[str, Claim]:
     """Return the PVCs of a namespace by name."""
     claims = (_claim_of(item, namespace) for item in api.items(claims_path(namespace)))
     return {claim.name: claim for claim in claims}

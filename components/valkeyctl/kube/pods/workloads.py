@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Iterator
 from http import HTTPStatus
 from typing import NamedTuple
 
-from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.client import Api, Lister
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
 from valkeyctl.kube.labels import (
@@ -34,7 +34,7 @@ def workload_path(kind: WorkloadKind, namespace: str | None, name: str | None = 
     return path_of("apps/v1", kind.plural, namespace, name)
 
 
-def list_workloads(api: Api, kind: WorkloadKind, namespace: str | None, label_selector: str) -> list[Object]:
+def list_workloads(api: Lister, kind: WorkloadKind, namespace: str | None, label_selector: str) -> list[Object]:
     """List the workloads of one kind. Each has the `kind` field, which the API server omits in a list.
 
     Access to Deployments is optional for users of StatefulSets, so Deployments count as absent if RBAC forbids listing

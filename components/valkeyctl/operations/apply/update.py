@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -27,6 +27,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
+from valkeyctl.operations.observe.watched import WatchedDiscovery
 from valkeyctl.kube.records.status import (
     FailureDetails,
     InstanceStatus,
@@ -82,8 +83,8 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     api = kube_client(ref, retry_s=API_RETRY_S)
     # Wait before taking the Lease, so that the agents keep repairing the instance meanwhile.
     topology = await_external_addresses(topology, api, engine, deadline)
-    discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
-    with ExitStack() as cleanup:
+    discovery = WatchedDiscovery(api, ref.namespace, ref.instance, desired.port)
+    with closing(discovery), ExitStack() as cleanup:
         lease = cleanup.enter_context(hold_update_lease(api, ref, engine))
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, ref.namespace, ref.instance)
@@ -96,6 +97,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             engine,
             lease,
             api=api,
+            discovery=discovery,
             previous=previous,
             formed=formed_before,
             finished=formed or _has_finished(previous),

@@ -171,13 +171,13 @@ ReplicationSession = Session[ReplicationSpec]
 AnySession = ClusterSession | ReplicationSession
 
 
-def open_session(desired: AssignmentInputs, api: Api, spec_of: Callable[[MemberDiscovery], SpecT]) -> Session[SpecT]:
+def open_session(desired: AssignmentInputs, api: Api, spec_of: Callable[[MemberDiscovery], SpecT], discovery: MemberDiscovery | None = None) -> Session[SpecT]:
     """Read the credentials and create the clients. `spec_of` builds the spec, which depends on the existing members.
 
-    Raises SecretMissingError or another KubeError.
+    An update passes its watched `discovery`. Raises SecretMissingError or another KubeError.
     """
     ref = desired.ref
-    discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
+    discovery = discovery or MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
     dialer = SecretDialer(lambda: dialer_of(ref, api))
     return Session(desired, api, dialer, discovery, spec_of(discovery))
 

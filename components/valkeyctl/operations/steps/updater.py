@@ -19,6 +19,7 @@ from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.inputs.props import AssignmentInputs, Props
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, Session, SpecT
@@ -158,6 +159,7 @@ class UpdateContext(PulumiOperation):
     """The state that the update flow shares with an `Updater` while it holds the instance's Lease.
 
     Attributes:
+        discovery: The watched view of the Pods and workloads.
         previous: The status before this update, or None if there was none.
         formed: Whether the instance has ever been Ready.
         finished: Whether an earlier update has completed.
@@ -166,6 +168,7 @@ class UpdateContext(PulumiOperation):
     """
 
     api: Api
+    discovery: MemberDiscovery
     previous: InstanceStatus | None
     formed: bool
     finished: bool

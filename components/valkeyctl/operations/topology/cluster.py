@@ -44,6 +44,7 @@ from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data
 from valkeyctl.kube.pods.workloads import kind_of, name_of
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.inputs.props import Props, endpoint_outputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
@@ -89,7 +90,7 @@ class ClusterTopology(Topology):
         parallel_shards = desired.parallel_shards or default
         return RolloutOptions(parallel_shards, minor_version_tuple(desired.version))
 
-    def connect(self, api: Api, *, formed: bool) -> ClusterSession:
+    def connect(self, api: Api, *, formed: bool, watched: MemberDiscovery | None = None) -> ClusterSession:
         """Open a session whose spec includes the shards that are being removed. Raises a KubeError."""
         desired = self.desired
         return open_session(
@@ -103,6 +104,7 @@ class ClusterTopology(Topology):
                 leaving=discovery.members_from_shard(desired.shards),
                 migration=desired.migration,
             ),
+            watched,
         )
 
     def outputs(self, health: Report, pods: list[PodState]) -> dict[str, Any]:
@@ -259,7 +261,7 @@ class ClusterUpdater(Updater[Spec]):
 
     def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:
         """Open a session. Raises SecretMissingError or another KubeError."""
-        super().__init__(topology.connect(context.api, formed=context.formed), context)
+        super().__init__(topology.connect(context.api, formed=context.formed, watched=context.discovery), context)
         session = self.session
         self._topology = topology
         self._rollout = ClusterRollout(session, topology.rollout_options, self._pods, self)

@@ -181,7 +181,7 @@ class ReplicationTopology(Topology):
 
 
 def connect_group(
-    desired: AssignmentInputs, api: Api, status: InstanceStatus | None, *, formed: bool
+    desired: AssignmentInputs, api: Api, status: InstanceStatus | None, *, formed: bool, watched: MemberDiscovery | None = None
 ) -> ReplicationSession:
     """Open a session whose spec includes the members that are being removed. Raises a KubeError.
 
@@ -197,7 +197,7 @@ def connect_group(
         )
         return replace(spec, leaving=tuple(sorted(leaving)))
 
-    return open_session(desired, api, with_leaving)
+    return open_session(desired, api, with_leaving, watched)
 
 
 def connect_sentinels(session: ReplicationSession) -> SentinelAccess | None:
@@ -357,7 +357,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
 
     def __init__(self, desired: AssignmentInputs, context: UpdateContext) -> None:
         """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
-        super().__init__(connect_group(desired, context.api, context.previous, formed=context.formed), context)
+        group = connect_group(desired, context.api, context.previous, formed=context.formed, watched=context.discovery)
+        super().__init__(group, context)
         session = self.session
         self._ref = session.ref
         self._sentinels = connect_sentinels(session)

@@ -155,7 +155,10 @@ class Resizer:
     def _stop_if_harmed(self, resized: Sequence[Resize]) -> None:
         """Raise BlockedError if a server has stopped since its limit was lowered. More memory harms none."""
         shrunk = [resize for resize in resized if resize.lower_limit]
-        pods = self._read_pods() if shrunk else {}
+        if not shrunk:
+            return
+        self.discovery.expire()
+        pods = self._read_pods()
         for resize in shrunk:
             pod = pods.get(resize.pod.uid, resize.manifest)
             has_restarted = server_status(pod)["restartCount"] > server_status(resize.manifest)["restartCount"]

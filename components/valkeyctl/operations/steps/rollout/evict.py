@@ -221,6 +221,11 @@ class PodReplacer:
             without_pod = {pod.pod for pod in self.pods if not pod.exists}
             self._resumed = sync_paused(self.api, self.ref.namespace, self.discovery.workloads(), without_pod)
 
+    def reread(self, *, if_older_than_s: float = 0.0) -> None:
+        """Run `refresh` with list requests instead of the watched view, to plan an eviction or a switchover."""
+        self.discovery.expire()
+        self.refresh(if_older_than_s=if_older_than_s)
+
     def pending_dns(self, targets: Collection[Member]) -> str:
         """Return what to wait for before clients can follow a switchover to these members, or ""."""
         by_name = self.session.desired.announces_pod_names

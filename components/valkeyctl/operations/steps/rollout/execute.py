@@ -95,10 +95,13 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             view = self._reconcile(self.plan_pass)
             if not replacer.outdated:
                 return view
-            replacer.refresh()
-            spec = self._current_spec()
-            step = self._next_step(spec, view)
-            if isinstance(step, Finished) and isinstance(self._plan(spec, view), Done):
+            if isinstance(step, Await):  # The watched view is enough to keep waiting, but not to act.
+                replacer.refresh()
+                step = self._next_step(self._current_spec(), view)
+            if not isinstance(step, Await):
+                replacer.reread()
+                step = self._next_step(self._current_spec(), view)
+            if isinstance(step, Finished) and isinstance(self._plan(self._current_spec(), view), Done):
                 return view
             self._execute(step, view)
             if replacer.outdated and replacer.reporter.deadline.has_passed:
@@ -154,7 +157,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         Returns Done when a Pod is removed or when another step takes priority. Replanning on every attempt matters:
         another member may have failed or restarted empty, which leaves this Pod with the only copy.
         """
-        self._replacer.refresh(if_older_than_s=EVICTION_RETRY_S)
+        self._replacer.reread(if_older_than_s=EVICTION_RETRY_S)
         step = self._next_step(spec, view)
         if not isinstance(step, Replace) or self._replacer.replace(step):
             return Done()
@@ -285,7 +288,7 @@ class ClusterRollout(Rollout[Spec, View, Action]):
             view = self._reconcile(self.plan_pass)
             if not replacer.outdated or isinstance(self._plan(spec, view), Done):
                 return
-            replacer.refresh()
+            replacer.reread()
             self._execute(self._next_step(spec, view), view)
         raise replacer.timeout_error("slots remain to migrate")
 
