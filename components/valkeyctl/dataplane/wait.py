@@ -12,6 +12,13 @@ from valkeyctl.dataplane.operation import SILENT, Operation
 
 T = TypeVar("T")
 
+#: Seconds between the attempts of a wait, unless one of the next two applies.
+POLL_S = 0.3
+#: For a wait that holds up clients, or that normally ends within a second.
+FAST_POLL_S = 0.1
+#: For a wait that takes minutes, or whose attempts are expensive.
+SLOW_POLL_S = 1.0
+
 
 class Clock:
     """The time source of a wait, which a simulation can replace."""

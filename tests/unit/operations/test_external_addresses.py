@@ -49,7 +49,7 @@ def resolve(props: dict[str, Any], *listings: list[dict[str, Any]], timeout_s: f
 
 
 def test_update_waits_for_all_load_balancers_and_publishes_their_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(external, "_POLL_INTERVAL_S", 0)
+    monkeypatch.setattr(external, "SLOW_POLL_S", 0)
     first = service("s0-0", {"ip": "2001:db8::1"})
     desired = resolve(
         inputs(), [first, service("s0-1")], [first, service("s0-1", {"hostname": "lb.example.com"})], timeout_s=60

@@ -75,7 +75,7 @@ class LargeCluster(Rollout[Spec, View, Action]):
         monkeypatch.setattr(evict, "delete_pod", self._delete)
         self.deadline = deadline.Deadline.after(TIMEOUT_S)
         session = SimpleNamespace(
-            discovery=None,
+            discovery=Mock(),
             api=Mock(find=self._find_pod),
             ref=InstanceRef("valkey", "t", "owner"),
             desired=SimpleNamespace(

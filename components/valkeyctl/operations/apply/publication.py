@@ -12,7 +12,7 @@ from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import Phase, View
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.pods.diagnosis import (
@@ -51,8 +51,6 @@ from valkeyctl.operations.steps.rollout.surge import (
     make_room,
 )
 from valkeyctl.operations.steps.updater import AnyUpdater, Topology, UpdateContext
-
-_POLL_INTERVAL_S = 0.3
 
 
 class ActiveSpec:
@@ -189,7 +187,7 @@ def await_aofs(session: AnySession, deadline: Deadline, operation: Operation) ->
     """
     busy: list[str] = []
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
-        for _ in Poll("the servers to write their AOFs", deadline, _POLL_INTERVAL_S, operation):
+        for _ in Poll("the servers to write their AOFs", deadline, POLL_S, operation):
             servers = read_servers(pool, session.discovery())
             if not (busy := [str(member) for member, server in servers.items() if server.aof_busy]):
                 return

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.placement.tolerance import tolerance_in, tolerance_warning
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.events import EventRecorder
@@ -27,7 +27,6 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
-from valkeyctl.operations.observe.watched import WatchedDiscovery
 from valkeyctl.kube.records.status import (
     FailureDetails,
     InstanceStatus,
@@ -41,6 +40,7 @@ from valkeyctl.operations.apply.stages import StageRunner
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, hold_update_lease, kube_client
+from valkeyctl.operations.observe.watched import WatchedDiscovery
 from valkeyctl.operations.steps.auth import secret_distribution, secret_switch
 from valkeyctl.operations.steps.backup.commands import Backups, describe_contents
 from valkeyctl.operations.steps.config.verify import verify_config, verify_modules
@@ -58,7 +58,6 @@ from valkeyctl.operations.topology.external import await_external_addresses, rel
 
 #: Seconds to wait for the first Ready Pod after the servers are reconciled. The default probe runs every 2 s.
 READY_POD_TIMEOUT_S = 30.0
-_POLL_INTERVAL_S = 0.3
 _MAX_LISTED_BACKUPS = 3
 
 
@@ -193,7 +192,7 @@ def _await_ready_pod(updater: AnyUpdater, context: UpdateContext) -> None:
     """
     ref = updater.session.ref
     pods = list[PodState]()
-    for _ in Poll("a Pod to pass its readiness probe", READY_POD_TIMEOUT_S, _POLL_INTERVAL_S, context):
+    for _ in Poll("a Pod to pass its readiness probe", READY_POD_TIMEOUT_S, POLL_S, context):
         pods = updater.watch.read_pods(updater.session.members)
         if not pods or any(pod.ready and not pod.terminating for pod in pods):
             return

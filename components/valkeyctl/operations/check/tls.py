@@ -12,7 +12,7 @@ from dataclasses import replace
 from valkeyctl.dataplane.connection.tls import Certificates, verify_certificates
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.view import join_truncated
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of
@@ -24,7 +24,6 @@ from valkeyctl.operations.inputs.engine import Engine
 CONFIG_PATH = "networking.tls.certificate"
 _ISSUER_PATH = f"{CONFIG_PATH}.issuerRef"
 _CERTIFICATE_ANNOTATION = "cert-manager.io/certificate-name"
-_POLL_INTERVAL_S = 0.5
 _CERTIFICATE_REMEDY = (
     "Provide a PEM certificate for server and client authentication (`tls.crt`), its unencrypted key (`tls.key`), and "
     "the root CA together with any intermediate CAs (`ca.crt`)."
@@ -126,7 +125,7 @@ def wait_until_issued(new: PreflightInputs, name: str, engine: Engine) -> None:
     api = new.retrying_api
     failed = False
     cause = ""
-    poll = Poll(f"Certificate {name}", new.timeout_s, _POLL_INTERVAL_S, engine)
+    poll = Poll(f"Certificate {name}", new.timeout_s, POLL_S, engine)
     for _ in poll:
         certificate = api.get(path_of(CERT_MANAGER_API, "certificates", new.namespace, name))
         if _current_condition(certificate, "Ready").get("status") == "True":

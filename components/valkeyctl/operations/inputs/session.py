@@ -171,7 +171,12 @@ ReplicationSession = Session[ReplicationSpec]
 AnySession = ClusterSession | ReplicationSession
 
 
-def open_session(desired: AssignmentInputs, api: Api, spec_of: Callable[[MemberDiscovery], SpecT], discovery: MemberDiscovery | None = None) -> Session[SpecT]:
+def open_session(
+    desired: AssignmentInputs,
+    api: Api,
+    spec_of: Callable[[MemberDiscovery], SpecT],
+    discovery: MemberDiscovery | None = None,
+) -> Session[SpecT]:
     """Read the credentials and create the clients. `spec_of` builds the spec, which depends on the existing members.
 
     An update passes its watched `discovery`. Raises SecretMissingError or another KubeError.

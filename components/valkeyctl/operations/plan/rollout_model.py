@@ -21,9 +21,8 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import NodeView, ObservedServer, View
+from valkeyctl.dataplane.wait import POLL_S
 from valkeyctl.kube.pods.state import PodState, VolumeChange
-
-POLL_S = 0.1
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.data_loss import ShardContents
 from valkeyctl.kube.records.status import InstanceStatus, read_status, write_contents
@@ -18,7 +18,6 @@ from valkeyctl.operations.steps.progress import UpdateFailedError
 
 REPORT_TIMEOUT_S = 15.0
 """Seconds for the agent of a new primary to check its data. That takes one poll, or two seconds more after a loss."""
-_POLL_S = 0.2
 
 
 def await_loss_reports(session: AnySession, operation: Operation) -> None:
@@ -28,7 +27,7 @@ def await_loss_reports(session: AnySession, operation: Operation) -> None:
     """
     unchecked: list[str] = []
     with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
-        for _ in Poll("the agents to check the data of the new primaries", REPORT_TIMEOUT_S, _POLL_S, operation):
+        for _ in Poll("the agents to check the data of the new primaries", REPORT_TIMEOUT_S, POLL_S, operation):
             if not (unchecked := _unchecked_primaries(session, pool)):
                 return
     operation.warn(

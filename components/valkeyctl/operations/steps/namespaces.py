@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from valkeyctl.dataplane.model import join_names, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import Phase
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import AddedMetadata, Object, annotation_of, owner_of, path_of, terminating, with_added
@@ -31,7 +31,6 @@ RESTRICTED = {
 }
 TERMINATING_WAIT_S = 120.0
 DELETION_WAIT_S = 60.0
-_POLL_S = 0.5
 #: Seconds for which list requests are retried while the API server is overloaded.
 _LIST_RETRY_S = 5.0
 _MAX_PARALLEL = 8
@@ -131,7 +130,7 @@ def _is_transient(kind: str, item: Object, owner: str) -> bool:
 def _wait_gone(api: Api, name: str, wait_s: float, operation: Operation) -> str:
     """Wait up to `wait_s` seconds for the namespace to disappear. Return "" if it does, otherwise what delays that."""
     conditions: list[Object] = []
-    for _ in Poll(f"terminating namespace {name} to be deleted", wait_s, _POLL_S, operation):
+    for _ in Poll(f"terminating namespace {name} to be deleted", wait_s, POLL_S, operation):
         if (existing := api.find(path_of("v1", "namespaces", None, name))) is None:
             return ""
         conditions = (existing.get("status") or {}).get("conditions") or []

@@ -33,7 +33,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import Role, View, join_truncated
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import read_pod_states
@@ -83,8 +83,6 @@ _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
 _SHUTDOWN_DIRECTIVES = ("cluster-replica-no-failover", "shutdown-on-sigterm")
 """Directives applied before the Pods stop, so that no shutdown causes a failover. See `paused_directives`."""
-_SYNC_POLL_S = 0.05
-_MAX_SYNC_POLL_S = 1.0
 _PREPARING = "preparing to pause: "
 _CANNOT_PAUSE = "cannot pause without risking data loss"
 
@@ -210,14 +208,14 @@ def _observe_until_synced(
 ) -> SyncState:
     """Return the first observation in which nothing is `pending` for `members`, or the last one before the timeout."""
     observed = None
-    poll = Poll("the replicas to catch up", timeout_s, _SYNC_POLL_S, operation)
+    poll = Poll("the replicas to catch up", timeout_s, FAST_POLL_S, operation)
     for _ in poll:
         observed = instance.observe()
         pending = observed.pending(members, exactly=exactly)
         if not pending:
             break
         poll.description = f"the members to be in sync; {pending[0]}"
-        poll.interval_s = min(2 * poll.interval_s, _MAX_SYNC_POLL_S)  # Each observation connects to every member.
+        poll.interval_s = min(2 * poll.interval_s, SLOW_POLL_S)  # Each observation connects to every member.
     return observed or instance.observe()
 
 
@@ -264,7 +262,7 @@ def _require_complete_aof(dialer: Dialer, endpoints: Mapping[Member, Endpoint], 
     without saving. A member that has passed is not checked again: its AOF stays valid until a rewrite replaces it.
     """
     problems: Mapping[Member, str | ValkeyctlError] = {}
-    for _ in Poll("AOF rewrites", AOF_REWRITE_TIMEOUT_S, 0.5, operation):
+    for _ in Poll("AOF rewrites", AOF_REWRITE_TIMEOUT_S, POLL_S, operation):
         problems = aof_problems(dialer, {member: endpoints[member] for member in problems or endpoints})
         if DiskProblem.AOF_REWRITING not in problems.values():
             break

@@ -12,7 +12,7 @@ from dataclasses import replace
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.model import ExternalAddress, pluralize
 from valkeyctl.dataplane.view import join_truncated
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import SLOW_POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CLUSTER, INSTANCE_LABEL, external_service_name
@@ -20,8 +20,6 @@ from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExternalAccess
 from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.operations.steps.updater import Topology
-
-_POLL_INTERVAL_S = 1.0
 
 
 def with_external_addresses(topology: Topology, api: Api) -> Topology:
@@ -42,7 +40,7 @@ def await_external_addresses(topology: Topology, api: Api, engine: Engine, deadl
     if access is None:
         return topology
     pending: list[str] = []
-    poll = Poll("the load balancers", deadline, _POLL_INTERVAL_S, engine)
+    poll = Poll("the load balancers", deadline, SLOW_POLL_S, engine)
     for _ in poll:
         addresses = _read_addresses(desired, access, api)
         pending = [external_service_name(desired.instance, name) for name in access.services if name not in addresses]

@@ -21,7 +21,7 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.view import Phase
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, SecretMissingError
 from valkeyctl.kube.endpointslices import ensure_endpoints, write_endpoints, write_slice
@@ -97,7 +97,6 @@ ENDPOINT_WRITE_ATTEMPTS = 5
 """Maximum attempts to write the EndpointSlices when agents write them concurrently."""
 REMOVED_PODS_TIMEOUT_S = 30.0
 """Seconds to wait for the Pods of a scale-in to stop."""
-_RETRY_INTERVAL_S = 1.0
 
 
 class ReplicationTopology(Topology):
@@ -181,7 +180,12 @@ class ReplicationTopology(Topology):
 
 
 def connect_group(
-    desired: AssignmentInputs, api: Api, status: InstanceStatus | None, *, formed: bool, watched: MemberDiscovery | None = None
+    desired: AssignmentInputs,
+    api: Api,
+    status: InstanceStatus | None,
+    *,
+    formed: bool,
+    watched: MemberDiscovery | None = None,
 ) -> ReplicationSession:
     """Open a session whose spec includes the members that are being removed. Raises a KubeError.
 
@@ -421,7 +425,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         discovery = self.session.discovery
         leaving = self.session.spec.leaving
         if leaving:
-            poll = Poll("the removed Pods to stop", REMOVED_PODS_TIMEOUT_S, 0.25, self._context)
+            poll = Poll("the removed Pods to stop", REMOVED_PODS_TIMEOUT_S, POLL_S, self._context)
             poll.until(lambda: all(pod.reason != TERMINATING for pod in read_pod_states(discovery, leaving)))
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:
@@ -456,7 +460,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         """Return the final state. The group was just reconciled, so a result other than Ready is retried briefly."""
         observed = self._observe()
         if observed.report.phase is not Phase.READY:
-            for _ in Poll("the instance to be Ready", FINAL_OBSERVATION_TIMEOUT_S, _RETRY_INTERVAL_S):
+            for _ in Poll("the instance to be Ready", FINAL_OBSERVATION_TIMEOUT_S, SLOW_POLL_S):
                 observed = self._observe()
                 if observed.report.phase is Phase.READY:
                     break
@@ -563,7 +567,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         """Wait until the target can write to its volume, which may still be growing. Raises BlockedError on timeout."""
         if not (problem := target_disk_problem(view, primary, target)):
             return
-        for _ in Poll(f"the volume of {target}", self._loop.remaining_s(SWITCHOVER_TIMEOUT_S), _RETRY_INTERVAL_S, self):
+        for _ in Poll(f"the volume of {target}", self._loop.remaining_s(SWITCHOVER_TIMEOUT_S), SLOW_POLL_S, self):
             if not (problem := target_disk_problem(self._loop.reconcile(self._rollout.plan_pass), primary, target)):
                 return
         raise BlockedError(

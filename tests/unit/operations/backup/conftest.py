@@ -9,5 +9,5 @@ from valkeyctl.operations.steps.backup import runner
 
 @pytest.fixture
 def jobs(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> FakeJobs:
-    monkeypatch.setattr(runner, "POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr(runner, "POLL_S", 0.0)
     return FakeJobs(fake)

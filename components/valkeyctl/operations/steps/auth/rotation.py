@@ -42,7 +42,7 @@ from valkeyctl.dataplane.errors import DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.portforward import dialer_for
@@ -54,7 +54,6 @@ from valkeyctl.operations.steps.auth.pods import list_hashes, refresh_mounts, se
 
 ACCEPT_TIMEOUT_S = 180.0
 """Seconds to wait for the Pods to accept new passwords. It covers the kubelet's periodic update of a mounted Secret."""
-_POLL_S = 0.3
 
 Problems = Mapping[str, str]
 """The reason why a Pod does not accept the new passwords yet, by Pod name."""
@@ -205,7 +204,7 @@ class PasswordRotation:
     def _wait(self, attempt: Callable[[], Problems]) -> None:
         """Repeat `attempt` until it reports no problems."""
         problems: Problems = {}
-        poll = Poll("the Pods to accept the new passwords", self.timeout_s, _POLL_S, self.engine)
+        poll = Poll("the Pods to accept the new passwords", self.timeout_s, POLL_S, self.engine)
         for _ in poll:
             if not (problems := attempt()):
                 return

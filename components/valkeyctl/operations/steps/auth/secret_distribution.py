@@ -15,7 +15,7 @@ from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError, KubeError, OwnershipError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, with_added
@@ -34,7 +34,6 @@ from valkeyctl.operations.steps.auth.pods import list_hashes, servers_using
 BINDING_TYPE = "redis"
 ACCEPT_TIMEOUT_S = 30.0
 """Seconds to wait for the servers to accept a changed password. After that, the agents complete the change."""
-_POLL_S = 0.5
 _RBAC = "rbac.authorization.k8s.io"
 
 
@@ -261,7 +260,7 @@ def write(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
     """
     pending = _targets_of(desired)
     failed = set[str]()
-    for _ in Poll("the servers to accept the passwords", ACCEPT_TIMEOUT_S, _POLL_S, engine):
+    for _ in Poll("the servers to accept the passwords", ACCEPT_TIMEOUT_S, POLL_S, engine):
         writer = _writer(desired, api)
         for target in list(pending):
             try:

@@ -15,7 +15,7 @@ from typing import Any
 from valkeyctl.backup.report import Record, RecordType, parse_record
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import READ_TIMEOUT_S, Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
@@ -42,7 +42,6 @@ from valkeyctl.operations.steps.pods.jobs import (
 
 STALL_TIMEOUT_S = 600.0
 STOP_TIMEOUT_S = 120.0
-POLL_INTERVAL_S = 0.4
 
 
 def run_job(
@@ -94,7 +93,7 @@ def stop_job(api: Api, namespace: str, name: str, operation: Operation) -> None:
     job = api.find(job_path(namespace, name))
     if job is not None and job_state(job) is not JobState.FAILED:
         delete_job(api, namespace, name)
-    poll = Poll(f"Job {name} to stop", STOP_TIMEOUT_S, POLL_INTERVAL_S, operation)
+    poll = Poll(f"Job {name} to stop", STOP_TIMEOUT_S, POLL_S, operation)
     if not poll.until(lambda: not unfinished_pods(api, namespace, name)):
         raise JobStalledError(
             f"Job {name} did not stop within {STOP_TIMEOUT_S:.0f} s",
@@ -124,7 +123,7 @@ class _Run:
 
     def start(self) -> Object:
         """Return the Job to follow, which is created unless a usable one exists."""
-        for _ in Poll(f"Job {self._name}", self._deadline, POLL_INTERVAL_S):
+        for _ in Poll(f"Job {self._name}", self._deadline, POLL_S):
             self.operation.check_interrupted()
             existing = self.api.find(job_path(self._namespace, self._name))
             if existing is not None:
@@ -142,7 +141,7 @@ class _Run:
     def follow(self, started: Object) -> Mapping[str, Any]:
         """Report the Job's progress until it ends, and return its result."""
         self._advance(f"starting Job {self._name}")
-        for job, pod in follow_job(self.api, started, Poll(f"Job {self._name}", self._deadline, POLL_INTERVAL_S)):
+        for job, pod in follow_job(self.api, started, Poll(f"Job {self._name}", self._deadline, POLL_S)):
             self.operation.check_interrupted()
             if job is None:
                 raise JobFailedError(f"{self.action} failed", cause=f"Job {self._name} was deleted while it ran")

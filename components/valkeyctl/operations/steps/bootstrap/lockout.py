@@ -19,13 +19,12 @@ from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.operations.inputs.session import AnySession
 
 #: Seconds for all members to confirm a step. The agent of a new Pod starts to watch for changes within 30 s.
 CONFIRM_TIMEOUT_S = 90.0
-_POLL_S = 0.25
 
 T = TypeVar("T")
 
@@ -83,7 +82,7 @@ class Lockout:
         session = self.session
         problems = list[str]()
         with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
-            for _ in Poll(f"the servers to {action}", CONFIRM_TIMEOUT_S, _POLL_S, self.operation):
+            for _ in Poll(f"the servers to {action}", CONFIRM_TIMEOUT_S, POLL_S, self.operation):
                 replies = pool.each(session.discovery(), request)
                 results = {one: replies.get(one, ValkeyctlError("its Pod is not running")) for one in session.members}
                 problems = [

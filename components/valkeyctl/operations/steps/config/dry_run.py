@@ -21,7 +21,7 @@ from valkeyctl.dataplane.info import minor_version, parse_info
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_state_of
@@ -165,7 +165,6 @@ def _config_args(settings: Mapping[str, str]) -> Iterator[str]:
 
 #: Seconds to wait for the dry-run Pod: long enough to pull the image without delaying the update too much.
 DRY_RUN_TIMEOUT_S = 30.0
-_POLL_S = 0.15
 #: Exit codes from this value up mean that the container was killed or its command did not run.
 _FIRST_RUNTIME_EXIT_CODE = 125
 _UNSUPPORTED_IMAGE_EXIT_CODE = 64
@@ -207,7 +206,7 @@ def run_dry_run_job(inputs: PreflightInputs, image: str, text: str, acl: str, op
     The server runs `image` with `text` as its `valkey.conf`, and `acl` as its ACL file. A Kubernetes error is returned
     in `DryRunResult.skip_reason` instead of raised.
     """
-    poll = Poll(f"a temporary server with image {image} to test the config", DRY_RUN_TIMEOUT_S, _POLL_S, operation)
+    poll = Poll(f"a temporary server with image {image} to test the config", DRY_RUN_TIMEOUT_S, POLL_S, operation)
     pod = None
     try:
         with temporary_job(inputs.api, inputs, "dry-run", _pod(image, text, acl, inputs.dry_run_placement)) as job:

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import changed_settings, parse_config_get
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
@@ -31,7 +31,6 @@ from valkeyctl.operations.steps.auth.user_check import user_differences
 
 VERIFY_TIMEOUT_S = 20.0
 """Seconds that the agents have to apply the directives."""
-_VERIFY_POLL_S = 0.25
 _MAX_LISTED = 6
 T = TypeVar("T")
 
@@ -65,9 +64,7 @@ def verify_config(session: AnySession, deadline: Deadline, operation: Operation,
     if not session.desired.live_settings and not session.desired.users:
         return []
     diffs: list[Difference] = []
-    poll = Poll(
-        "the agents to apply the config", min(VERIFY_TIMEOUT_S, deadline.remaining_s), _VERIFY_POLL_S, operation
-    )
+    poll = Poll("the agents to apply the config", min(VERIFY_TIMEOUT_S, deadline.remaining_s), POLL_S, operation)
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
         for _ in poll:
             diffs = [*_setting_differences(session, pool), *_user_differences(session, pool, locked=locked)]

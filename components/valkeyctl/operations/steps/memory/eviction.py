@@ -17,14 +17,12 @@ from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, Valk
 from valkeyctl.dataplane.memory_budget import MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.pods.workloads import revision_of, template_of
 from valkeyctl.operations.inputs.session import AnySession
 from valkeyctl.operations.observe.limits import format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.observe.servers import ServerMemory, read_servers
 from valkeyctl.operations.steps.updater import UpdateContext
-
-_POLL_INTERVAL_S = 0.3
 
 
 def prepare_lower_limit(session: AnySession, context: UpdateContext) -> None:
@@ -55,7 +53,7 @@ def prepare_lower_limit(session: AnySession, context: UpdateContext) -> None:
     pending = ""
     with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
         step = _Preparation(session, context, pool, limit, shrinking)
-        for _ in Poll("the data to fit the lower limit", deadline, _POLL_INTERVAL_S):
+        for _ in Poll("the data to fit the lower limit", deadline, POLL_S):
             if not (pending := step.advance()):
                 return
             context.check_interrupted()

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
-from valkeyctl.dataplane.wait import CLOCK, Clock, Poll
+from valkeyctl.dataplane.wait import CLOCK, POLL_S, Clock, Poll
 from valkeyctl.kube.api.objects import Object, terminating
 from valkeyctl.kube.pods.discovery import MemberDiscovery, is_server_running
 from valkeyctl.kube.pods.resize import (
@@ -51,7 +51,6 @@ SILENT_KUBELET_TIMEOUT_S = 10.0
 """The same on a Kubernetes node whose kubelet has already left a resize `WAITING` in this update."""
 SERVER_TIMEOUT_S = 15.0
 """Seconds for a server to get its `maxmemory`, or to return its free memory."""
-_POLL_S = 0.25
 
 
 @dataclass
@@ -190,4 +189,4 @@ class Resizer:
         return {member: endpoint for member, endpoint in self.discovery().items() if member in members}
 
     def _poll(self, description: str, timeout_s: float) -> Poll:
-        return Poll(description, timeout_s, _POLL_S, self.operation, self.clock)
+        return Poll(description, timeout_s, POLL_S, self.operation, self.clock)

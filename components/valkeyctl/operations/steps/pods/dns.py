@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.model import DNS_CACHE_S, Member
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.objects import age_s
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState, read_pod_states
@@ -37,7 +37,7 @@ class DnsExpiry:
     def wait(self, discovery: MemberDiscovery, targets: Collection[Member], operation: Operation) -> None:
         """Wait until clients can find these members by name. Raises KubeError or the errors of the operation."""
         pods = read_pod_states(discovery, targets)
-        for _ in Poll("DNS caches", DNS_CACHE_S, 0.5):
+        for _ in Poll("DNS caches", DNS_CACHE_S, POLL_S):
             if not (reason := self.pending(pods)):
                 return
             operation.check_interrupted()

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import AddedMetadata, Object
@@ -30,7 +30,6 @@ from valkeyctl.operations.inputs.props import InstanceRef
 from valkeyctl.operations.steps.pods.jobs import follow_job, pods_of, temporary_job
 from valkeyctl.operations.steps.pods.watch import stuck_timeout_s
 
-_POLL_S = 0.3
 _CLEANUP_TIMEOUT_S = 20.0
 #: The fields of a Pod spec that decide whether it is admitted, and which Kubernetes nodes it may use.
 _ADMISSION_FIELDS = ("securityContext", "imagePullSecrets", "nodeSelector", "tolerations", "affinity")
@@ -105,13 +104,13 @@ def run_at_once(trials: Sequence[Trial], new: PreflightInputs, engine: Engine) -
             for trial in trials:
                 job = temporary_job(api, new, "trial", trial.pod, ttl_s=ttl_s)
                 jobs.append(stack.enter_context(job))
-            poll = Poll("the trial Pods", Deadline.after(new.timeout_s), _POLL_S, engine)
+            poll = Poll("the trial Pods", Deadline.after(new.timeout_s), POLL_S, engine)
             for trial, job in zip(trials, jobs, strict=True):
                 _await_start(api, job, trial, new, poll)
     except ApiForbiddenError as error:
         engine.warn(f"skipped the trial of {trials[0].subject}: {error.cause}")
     # The members need the room and the quota of these Pods.
-    poll = Poll("the trial Pods to stop", _CLEANUP_TIMEOUT_S, _POLL_S, engine)
+    poll = Poll("the trial Pods to stop", _CLEANUP_TIMEOUT_S, POLL_S, engine)
     poll.until(lambda: not any(pods_of(api, job) for job in jobs))
 
 

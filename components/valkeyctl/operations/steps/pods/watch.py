@@ -16,7 +16,7 @@ from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import MAX_SHARDS, Member, join_names, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import Absent, Unreachable
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.pods.diagnosis import (
     Rejection,
@@ -126,9 +126,6 @@ def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
     return BlockedError(f"{summary}: {names}", remedy=remedy)
 
 
-_POLL_S = 0.3
-
-
 @dataclass
 class SidecarWatch:
     """A check that the sidecars of all up-to-date Pods are ready."""
@@ -151,7 +148,7 @@ def wait_for_sidecars(pods: PodWatch, members: Collection[Member], deadline: Dea
     """
     sidecars = SidecarWatch()
     reason = ""
-    for _ in Poll("the sidecars", deadline, _POLL_S):
+    for _ in Poll("the sidecars", deadline, POLL_S):
         if not (reason := sidecars.pending(pods.read_pods(members))):
             return
         operation.check_interrupted()
@@ -248,7 +245,7 @@ def pods_left_after(
     Each Pod that stops extends it. Raises KubeError, or the errors of `operation`.
     """
     left: dict[Member, str] = {}
-    poll = Poll("the Pods to stop", deadline, _POLL_S, operation)
+    poll = Poll("the Pods to stop", deadline, POLL_S, operation)
     for _ in poll:
         pods = ((discovery.member_of(pod), pod["metadata"]["name"]) for pod in discovery.pods())
         left = {member: name for member, name in pods if member and member.shard < shards}

@@ -20,7 +20,7 @@ from valkeyctl.dataplane.reconcile.plan import Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.steps import Action, Promote
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.leases.primary import (
@@ -46,7 +46,6 @@ from valkeyctl.operations.steps.primary.switchover import (
     until_switched,
 )
 
-_POLL_S = 0.2
 STALLED_LEASE_DURATIONS = 3
 """Lease durations for which the primary may stay undecided before the update explains the wait or intervenes."""
 DISCOVERY_TIMEOUT_S = 30.0
@@ -134,7 +133,7 @@ class LeaseStrategy(SwitchoverStrategy):
     def _switch_over_through_agent(self, to: Member, current: Member, loop: GroupLoop) -> None:
         ref = self.ref
         requested_of = current
-        for _ in Poll("the switchover", loop.remaining_s(SWITCHOVER_TIMEOUT_S), _POLL_S):
+        for _ in Poll("the switchover", loop.remaining_s(SWITCHOVER_TIMEOUT_S), FAST_POLL_S):
             lease = self._read_lease()
             # The former holder may accept writes until it has finished yielding.
             if lease is not None and self._holder == to and lease.previous_holder is None:

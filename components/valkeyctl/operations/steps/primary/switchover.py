@@ -24,7 +24,7 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.replication.switchover import FENCE_S
 from valkeyctl.dataplane.view import Role
-from valkeyctl.dataplane.wait import CLOCK, Poll
+from valkeyctl.dataplane.wait import CLOCK, SLOW_POLL_S, Poll
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.portforward import DIRECT
 from valkeyctl.kube.endpointslices import DesiredEndpoints, dry_run_write, route_writes, write_endpoints
@@ -40,7 +40,6 @@ IDLE_PROXY_S = 0.1
 """Seconds in which an idle kube-proxy applies a change of a Service."""
 ROUTING_TIMEOUT_S = 10.0
 """Seconds for which the EndpointSlices may be unwritable before a step that needs them is refused."""
-_ROUTING_RETRY_S = 1.0
 
 
 GroupPlanner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
@@ -79,7 +78,7 @@ class GroupLoop(Routing):
         """
         ref = self.group.ref
         problem = ""
-        for _ in Poll("the EndpointSlices to be writable", ROUTING_TIMEOUT_S, _ROUTING_RETRY_S):
+        for _ in Poll("the EndpointSlices to be writable", ROUTING_TIMEOUT_S, SLOW_POLL_S):
             try:
                 dry_run_write(self.group.api.with_timeout(FENCE_S), ref.namespace, ref.instance)
             except KubeError as error:

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import SLOW_POLL_S, Poll
 from valkeyctl.kube.api.objects import Object, age_s
 from valkeyctl.kube.labels import CORE_CONTAINERS
 from valkeyctl.kube.pods.discovery import PodDiscovery
@@ -24,8 +24,6 @@ from valkeyctl.operations.plan.rollout_model import Replace, RolloutStep, Switch
 
 #: Seconds for the container to stop after its last liveness probe, and for the kubelet to report that.
 _MARGIN_S = 10
-#: The wait takes over a minute, so it polls less often than the rest of a rollout.
-CANARY_POLL_S = 1.0
 _REVERT = "To revert, run `pulumi up` with the previous release."
 
 
@@ -57,7 +55,7 @@ class Canary:
         Raises as `pending`, DeadlineExceededError, or the errors of `operation`.
         """
         reason = ""
-        for attempt, _ in enumerate(Poll("a Pod with the new code", self.deadline, CANARY_POLL_S)):
+        for attempt, _ in enumerate(Poll("a Pod with the new code", self.deadline, SLOW_POLL_S)):
             if not (reason := self._unproven(read_pod_states(self.discovery, members))):
                 return attempt > 0
             operation.check_interrupted()

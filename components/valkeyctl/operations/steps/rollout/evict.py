@@ -13,7 +13,7 @@ from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import join_truncated
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
@@ -39,7 +39,6 @@ REPORT_REFUSAL_AFTER_S = 3.0
 """Seconds before a refused eviction is reported. Short refusals are normal, because readiness lags replica sync."""
 CONTROLLER_TIMEOUT_S = 30.0
 """Seconds to wait for the controller of a workload to act on its latest generation."""
-_POLL_S = 0.1
 _REFUSAL_RESET_S = 5.0
 """Seconds between two refusals after which the timer restarts: other work ran in between, and may have caused them."""
 
@@ -86,7 +85,7 @@ class Evictor:
     def _resume_deployment(self, pod: PodState) -> None:
         """Resume the Pod's Deployment, and wait until the Pod is terminating, as it would be after an eviction."""
         set_paused(self.api, self.namespace, pod.held_by, paused=False)
-        for _ in Poll(f"Pod {pod.pod} to terminate", CONTROLLER_TIMEOUT_S, _POLL_S):
+        for _ in Poll(f"Pod {pod.pod} to terminate", CONTROLLER_TIMEOUT_S, FAST_POLL_S):
             current = self.api.find(path_of("v1", "pods", self.namespace, pod.pod))
             if current is None or terminating(current):
                 return
@@ -241,7 +240,7 @@ class PodReplacer:
 
         A Deployment that stays resumed is harmless: Pulumi pauses it along with the next change to its template.
         """
-        for _ in Poll("the Deployment controller", CONTROLLER_TIMEOUT_S, _POLL_S):
+        for _ in Poll("the Deployment controller", CONTROLLER_TIMEOUT_S, FAST_POLL_S):
             if not self._resumed:
                 return
             self.operation.check_interrupted()
@@ -263,7 +262,7 @@ class PodReplacer:
         """
         pending: list[Object] = []
         timeout_s = min(CONTROLLER_TIMEOUT_S, self.reporter.deadline.remaining_s)
-        for _ in Poll("the controller to observe the update", timeout_s, _POLL_S, self.operation):
+        for _ in Poll("the controller to observe the update", timeout_s, FAST_POLL_S, self.operation):
             if not (pending := [item for item in self.discovery.workloads() if not is_observed(item)]):
                 break
         else:

@@ -26,13 +26,12 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
 from valkeyctl.dataplane.view import Role, View
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.inputs.session import ClusterSession
 from valkeyctl.operations.plan.rollout import await_extra_copies, plan_meanwhile, plan_rollout
 from valkeyctl.operations.plan.rollout_model import (
-    POLL_S,
     Await,
     Finished,
     ObservedCluster,
@@ -49,7 +48,7 @@ from valkeyctl.operations.plan.rollout_model import (
 from valkeyctl.operations.plan.stranded import may_be_stranded
 from valkeyctl.operations.steps.pods.watch import SidecarWatch
 from valkeyctl.operations.steps.primary.switchover import GroupLoop
-from valkeyctl.operations.steps.rollout.canary import CANARY_POLL_S, Canary
+from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.evict import EVICTION_RETRY_S, PodReplacer
 
 SpecT = TypeVar("SpecT")
@@ -126,13 +125,13 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             return Await(reason)
         if disrupts and (reason := self._canary.pending(step, replacer.pods)):
             replacer.operation.progress(reason)
-            return Await(reason, CANARY_POLL_S)
+            return Await(reason, SLOW_POLL_S)
         if disrupts and (reason := self._pending_failover()):
             replacer.operation.progress(reason)
-            return Await(reason, CANARY_POLL_S)
+            return Await(reason, SLOW_POLL_S)
         if isinstance(step, SwitchPrimaries) and (reason := replacer.pending_dns(_members(step.primaries))):
             replacer.operation.progress(reason)
-            return Await(reason, CANARY_POLL_S)
+            return Await(reason, SLOW_POLL_S)
         return step
 
     def _pending_failover(self) -> str:

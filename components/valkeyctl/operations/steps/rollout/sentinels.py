@@ -19,7 +19,7 @@ from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, V
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
 from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes, with_pod_problems
@@ -125,7 +125,6 @@ By then the Sentinels have failed over if they can, and the agents have register
 instance that is paused, crash-looping or has healing disabled is repaired later in the update, so waiting longer would
 not help.
 """
-_POLL_S = 0.3
 
 
 @dataclass(frozen=True)
@@ -241,7 +240,7 @@ class _SentinelRollout:
         dns = DnsExpiry(self.deadline)
         stranded = StrandedPodRemover(self.sentinels.discovery.api, self.engine)
         # `_report_wait` enforces the deadline, because its error names the reason.
-        for _ in Poll("the Sentinel rollout", float("inf"), _POLL_S):
+        for _ in Poll("the Sentinel rollout", float("inf"), POLL_S):
             self.engine.check_interrupted()
             pods = self.sentinels.pods()
             self.sentinels.volumes.repair(pods)

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
-from valkeyctl.dataplane.wait import CLOCK, Clock, Poll
+from valkeyctl.dataplane.wait import CLOCK, POLL_S, SLOW_POLL_S, Clock, Poll
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, age_s, terminating
 from valkeyctl.kube.api.quantity import quantity
@@ -43,7 +43,6 @@ NO_POD_TIMEOUT_S = 60.0
 """The same for an extra copy whose Pod is missing or terminating, without a reported cause."""
 _HELD_START_S = 20.0
 """Seconds after which a running container proves the template, although the agent still holds its server's start."""
-_POLL_S = 0.3
 _STOP_TIMEOUT_S = 30.0
 _RETRY_ANNOTATION = "valkeyctl/retry"
 #: The remedy for a temporary replica that cannot start or synchronize.
@@ -168,7 +167,7 @@ class ExtraPods:
         room = RoomWatch(self.desired)
         start_deadline = PodStartDeadline()
         pending: list[PodState] = []
-        poll = Poll("the extra copies", self.deadline, _POLL_S, self.operation)
+        poll = Poll("the extra copies", self.deadline, POLL_S, self.operation)
         for _ in poll:
             pending = [pod for pod in read_pod_states(self.discovery, members) if not _has_started(pod)]
             self.deadline.record(members[0], Milestone.PODS_STARTED, -len(pending))
@@ -235,7 +234,7 @@ def _claim_metadata(desired: AssignmentInputs, member: Member) -> Object:
 def clean_up_temporary_replicas(desired: AssignmentInputs, discovery: MemberDiscovery, operation: Operation) -> None:
     """Wait briefly until the Pods of the former temporary replicas are gone, and delete their PVCs. Idempotent."""
     api = discovery.api
-    poll = Poll("the temporary Pods to stop", _STOP_TIMEOUT_S, _POLL_S, operation)
+    poll = Poll("the temporary Pods to stop", _STOP_TIMEOUT_S, POLL_S, operation)
     poll.until(lambda: not any(is_temporary(pod) and terminating(pod) for pod in discovery.pods()))
     in_use = {claim_name(pod_name(desired.instance, member)) for member in desired.members}
     for claim in read_claims(api, desired.namespace).values():
@@ -255,7 +254,7 @@ def make_room(desired: AssignmentInputs, discovery: MemberDiscovery, operation: 
         return
     for pod in surplus:
         delete_pod(api, desired.namespace, name_of(pod), uid=pod["metadata"]["uid"])
-    for _ in Poll("the room of the temporary Pods", NO_POD_TIMEOUT_S, 1.0, operation):
+    for _ in Poll("the room of the temporary Pods", NO_POD_TIMEOUT_S, SLOW_POLL_S, operation):
         waiting = {pod.workload for pod in read_pod_states(discovery, desired.members) if is_rejected(pod)}
         if not waiting:
             return

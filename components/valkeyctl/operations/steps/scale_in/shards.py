@@ -17,7 +17,7 @@ from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, Member, Spec, member_of_host, one_line, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import desired_state_name, status_name, workload_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -72,7 +72,6 @@ def require_shard_capacity(change: Change) -> None:
 
 DELETION_CHECK_TIMEOUT_S = 30.0
 """Seconds to retry while only unreachable members block a deletion. A server may be busy or restarting."""
-_RETRY_INTERVAL_S = 0.5
 
 
 class ShardStillNeededError(ValkeyctlError):
@@ -184,7 +183,7 @@ def require_shard_drained(
     """
     api = kube_client(ref, retry_s=min(timeout_s, WRITE_RETRY_S))
     reason = ""
-    poll = Poll("the members to respond", timeout_s, _RETRY_INTERVAL_S, operation)
+    poll = Poll("the members to respond", timeout_s, POLL_S, operation)
     for _ in poll:
         status = read_status(api, ref.namespace, ref.instance)
         if status_permits_deletion(status):

@@ -23,7 +23,7 @@ from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError, 
 from valkeyctl.dataplane.model import Endpoint, Member, join_names
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, Poll
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.leases.primary import clear_holder, read_primary_lease
 from valkeyctl.kube.pods.state import read_pod_states
@@ -44,7 +44,6 @@ STEP_TIMEOUT_S = 60.0
 DRAIN_TIMEOUT_S = 15.0
 """Seconds for which writes are paused until the standby has them all."""
 MAX_DRAIN_BYTES = 32 << 20
-_POLL_S = 0.1
 _UNCHANGED = "The instance is still active, and nothing has changed."
 
 
@@ -95,7 +94,7 @@ class Fence:
                 f"{join_names(outdated)} must be replaced, and could not sync until the other instance is promoted",
                 "Apply the other changes first, without enabling `standby`.",
             )
-        for _ in Poll("all members to respond", STEP_TIMEOUT_S, _POLL_S, self.context):
+        for _ in Poll("all members to respond", STEP_TIMEOUT_S, FAST_POLL_S, self.context):
             view = self._observe()
             primaries = view.primaries
             if silent := [str(member) for member in view.missing]:
@@ -129,7 +128,7 @@ class Fence:
         session = self.session
         problem = ""
         poller = ReportPoller(session.discovery, session.ref.transport)
-        for _ in Poll(f"the state of {self.source.address}", STEP_TIMEOUT_S, _POLL_S, self.context):
+        for _ in Poll(f"the state of {self.source.address}", STEP_TIMEOUT_S, FAST_POLL_S, self.context):
             if (report := poller.poll()) is None:
                 problem = f"the agent of {primary.member} has not reported the state of the source"
             elif report.problem is not None and not report.diverged:
@@ -171,7 +170,7 @@ class Fence:
         for error in pause_writes(session.dialer, _endpoints(primary), for_s=2 * DRAIN_TIMEOUT_S).values():
             raise error
         poller = ReportPoller(session.discovery, session.ref.transport)
-        for _ in Poll(f"{self.source.address} to catch up", DRAIN_TIMEOUT_S, _POLL_S, self.context):
+        for _ in Poll(f"{self.source.address} to catch up", DRAIN_TIMEOUT_S, FAST_POLL_S, self.context):
             if (lag := self._lag(poller.poll(), primary.member)) == 0:
                 self.context.log(f"paused writes (CLIENT PAUSE); {self.source.address} has all of them")
                 return
@@ -186,7 +185,7 @@ class Fence:
         """Demote the primary and vacate the Lease. Return an observation without a primary or a silent member."""
         session = self.session
         ref = self.session.ref
-        for _ in Poll("the demotion of the primary", STEP_TIMEOUT_S, _POLL_S, self.context):
+        for _ in Poll("the demotion of the primary", STEP_TIMEOUT_S, FAST_POLL_S, self.context):
             view = self._observe()
             execute_on(session.dialer, _endpoints(*view.primaries), [("REPLICAOF", NO_PRIMARY.host, NO_PRIMARY.port)])
             if view.missing or view.primaries:

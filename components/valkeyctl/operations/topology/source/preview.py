@@ -11,7 +11,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.inputs.engine import Engine
@@ -31,7 +31,6 @@ from valkeyctl.operations.topology.source.rules import (
 
 Lines = Iterator[tuple[str, bool]]
 """Lines of the preview, each with whether it is a warning."""
-_POLL_S = 0.3
 _CONSENT = "accept DATA LOSS because `allowDataLoss` is set"
 
 
@@ -81,7 +80,7 @@ def _await_report(group: LiveGroup, desired: AssignmentInputs) -> SourceReport |
     needs_source = desired.promotion_token and not desired.allow_data_loss
     timeout_s = reports.PROBLEM_TIMEOUT_S if needs_source else 0
     report = None
-    for _ in Poll("the source", timeout_s, _POLL_S):
+    for _ in Poll("the source", timeout_s, POLL_S):
         report = reports.request_report(group.discovery, desired.ref.transport)
         if report and report.history:
             break

@@ -17,7 +17,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Role
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, Poll
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.records.desired_state import SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
@@ -36,7 +36,6 @@ from valkeyctl.operations.topology.source.rules import (
     reverts_fence,
 )
 
-_POLL_S = 0.1
 _CONSENT = "To cut over with the data that has arrived so far, set `allowDataLoss: true` for this `pulumi up`."
 
 
@@ -173,7 +172,7 @@ class SourceUpdate:
                 raise promotion_error(source, obstacle, self.record)
             return None
         write_desired_state(session.api, ref.namespace, published.with_source(source))
-        Poll("the state of the source", reports.PROBLEM_TIMEOUT_S, _POLL_S, self._context).until(self._reports.poll)
+        Poll("the state of the source", reports.PROBLEM_TIMEOUT_S, FAST_POLL_S, self._context).until(self._reports.poll)
         return source
 
     def _become_standby(self, source: SourceConfig) -> None:
