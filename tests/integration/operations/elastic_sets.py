@@ -136,8 +136,8 @@ class ElasticSets(StatefulSets):
     def _restart(self, member: Member) -> None:
         del self._held_until[member]
         self._start(member)
-        if current := self.fake.objects.get(f"{PODS}/sessions-{member}"):
-            current["status"]["podIP"] = self.fleet.servers[member].address
+        patch = {"status": {"podIP": self.fleet.servers[member].address}}
+        self.fake.serve("PATCH", f"{PODS}/sessions-{member}", patch)
 
 
 @contextmanager

@@ -48,6 +48,13 @@ def test_last_copy_is_not_evicted_if_primary_dies_during_pdb_wait(env: RolloutEn
     assert cluster_helpers.read(env.fleet, list(written)) == written
 
 
+def test_rollout_finishes_although_its_watches_deliver_nothing(env: RolloutEnv) -> None:
+    env.fake.stalled = True
+    env.sets.declare("r2")
+    assert env.update(workload_revision="r2")["phase"] == "Ready"
+    assert sorted(env.sets.made) == sorted(env.fleet.spec.members)
+
+
 def test_empty_replica_is_rejoined_during_pdb_wait(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(evict, "EVICTION_TIMEOUT_S", 15.0)
     empty, lost, healed = Member(2, 1), list[str](), list[str]()

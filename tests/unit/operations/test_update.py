@@ -33,7 +33,7 @@ def test_status_is_read_after_acquiring_update_lease(fake: FakeApi, monkeypatch:
         fake.put(STATUS, owned("o", data={"phase": "Ready", "formed": "true"}))
         yield
 
-    def connect(_topology: ClusterTopology, _api: object, *, formed: bool) -> None:
+    def connect(_topology: ClusterTopology, _api: object, *, formed: bool, **_: object) -> None:
         formed_values.append(formed)
         raise ValkeyctlError("far enough")
 

@@ -8,9 +8,9 @@ with the watch, reads become list requests again.
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Mapping
 
-from valkeyctl.dataplane.wait import CLOCK, Clock
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.watch import Watch
@@ -23,12 +23,11 @@ NEVER = float("-inf")
 class CollectionView(Watch):
     """The objects under the API path `collection` that match `query`. Thread-safe. The caller must `stop` it."""
 
-    def __init__(self, api: Api, collection: str, query: Mapping[str, str], clock: Clock = CLOCK) -> None:
+    def __init__(self, api: Api, collection: str, query: Mapping[str, str]) -> None:
         """Send no request. The first successful read starts the watch."""
         # A watch would occupy an open connection of `api`, whose next request would then wait for a handshake.
         super().__init__(api.with_own_connections(), collection, query, name=collection)
         self._reader = api
-        self._clock = clock
         self._lock = threading.Lock()
         self._is_started = False
         #: The objects by name, or None while no watch request is open.
@@ -42,7 +41,7 @@ class CollectionView(Watch):
         Never waits for the watch. Raises like `Api.items`.
         """
         with self._lock:
-            now = self._clock.now()
+            now = time.monotonic()
             if self._objects is not None and self._confirmed_at > max(newer_than, now - CONFIRMATION_TTL_S):
                 return [self._objects[name] for name in sorted(self._objects)]
             self._confirmed_at = NEVER

@@ -565,9 +565,11 @@ def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery
     The view is unchanged if the members have volumes or the planner waits for none of them. Raises KubeError if a
     request fails.
     """
-    if spec.persistent or not view.missing or not ClusterState(spec, view).must_wait_for:
+    state = ClusterState(spec, view)
+    if spec.persistent or not view.missing or not state.must_wait_for:
         return view
-    if spec.formed:
+    may_reassign_slots = spec.formed and (state.free or state.lost)
+    if may_reassign_slots:
         discovery.expire()
     pods = discovery.pods()
     may_have_data = {
