@@ -11,8 +11,9 @@ from pulumi import ResourceOptions
 from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.labels import config_name, connection_secret_name, secret_name
 from valkeyctl.kube.records.serialization import decode
-from valkeyctl.providers import Preflight, PrerequisiteGuard, PrimaryAssignment, SlotAssignment
-from valkeyctl.providers.downtime import Downtime
+from valkeyctl.providers.resources.assignment import PrimaryAssignment, SlotAssignment
+from valkeyctl.providers.resources.preflight import Preflight
+from valkeyctl.providers.resources.steps import Downtime, PrerequisiteGuard
 
 from .children.context import Children, labeling
 from .children.prerequisites import (
@@ -69,10 +70,11 @@ class ValkeyInstance(pulumi.ComponentResource):
         added = inputs.read(lambda: servers.args.added_metadata)
         access = labeling(access_of(self, name, servers.args.connection), added)
         inputs.warn(self, lambda: (f"instance {name}: {warning}" for warning in servers.warnings() if warning))
+        self._resource_args = servers.resource_args()
         preflight = Preflight(
             name,
             access.connection,
-            servers.preflight_args(),
+            self._resource_args,
             provider_id=access.provider_id,
             opts=inputs.preflight_options(self, opts),
         )

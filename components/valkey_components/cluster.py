@@ -8,9 +8,13 @@ from typing import Any
 import pulumi
 from pulumi import ResourceOptions
 
+from valkeyctl.dataplane.model import Migration
 from valkeyctl.kube.labels import CLUSTER, workload_name
-from valkeyctl.providers import ShardGuard, SlotAssignment
-from valkeyctl.providers.base import ResourceArgs
+from valkeyctl.kube.records.desired_state import ClusterSection
+from valkeyctl.operations.inputs.instance import InstanceInputs
+from valkeyctl.providers.resources.assignment import SlotAssignment
+from valkeyctl.providers.resources.base import ResourceArgs, args_of
+from valkeyctl.providers.resources.steps import ShardGuard
 
 from .args.cluster import ClusterArgs
 from .base import ValkeyInstance
@@ -73,7 +77,7 @@ class ValkeyCluster(ValkeyInstance):
             assignment = SlotAssignment(
                 name,
                 children.access.connection,
-                servers.assignment_args(),
+                self._resource_args,
                 workloads,
                 children.options(children.preflight, *workloads.values(), *guards),
             )
@@ -95,28 +99,27 @@ class ClusterServers(Servers[ClusterArgs]):
 
     architecture = CLUSTER
 
-    def _shared_args(self) -> ResourceArgs:
-        """Add the shards and their slots."""
-        return {**super()._shared_args(), "shards": self.shards, "slots": self.derive(self._slots)}
-
-    def assignment_args(self) -> ResourceArgs:
-        """Return the inputs of `SlotAssignment`."""
+    def resource_args(self) -> ResourceArgs:
+        """Add the shards, their slots and the placement of their primaries."""
         args = self.args
-        derive = self.derive
-        return {
-            **super().assignment_args(),
-            "code_version": self.code.version,
-            "node_timeout_ms": derive(lambda: node_timeout_ms(args)),
-            "takeover_after_s": derive(lambda: args.takeover.after_s if args.takeover else None),
-            "migration": derive(lambda: dict(args.migration)),
-            "primary_ordinals": derive(
-                lambda: {str(shard): ordinal for shard, ordinal in args.primary_ordinals.items()} or None
-            ),
-            "spread_primaries": derive(lambda: list(args.scheduling.primary_axes) or None),
-            "prefer_ordinal_zero": derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
-            "automatic_switchover": derive(lambda: args.automatic_switchover),
-            "parallel_shards": derive(lambda: args.rollout.max_parallel_shards),
-        }
+        field = self.inputs.field
+        section = args_of(ClusterSection)(
+            layout={},  # `check` plans it.
+            slots=field(self._slots),
+            node_timeout_ms=field(lambda: node_timeout_ms(args)),
+            takeover_after_s=field(lambda: args.takeover.after_s if args.takeover else None),
+            primary_ordinals=field(lambda: args.primary_ordinals or None),
+            spread_primaries=field(lambda: tuple(args.scheduling.primary_axes) or None),
+            automatic_switchover=field(lambda: args.automatic_switchover),
+        )
+        own = args_of(InstanceInputs)(
+            shards=self.shards,
+            code_version=self.code.version,
+            migration=field(lambda: Migration(**dict(args.migration))),
+            prefer_ordinal_zero=field(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
+            parallel_shards=field(lambda: args.rollout.max_parallel_shards),
+        )
+        return {**super().resource_args(), **section, **own}
 
     def _slots(self) -> dict[str, str] | None:
         """Return the explicit slot layout, or None if the spec has none."""

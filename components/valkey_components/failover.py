@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import pulumi
 from pulumi import ResourceOptions
@@ -22,7 +22,10 @@ from valkeyctl.kube.labels import (
     system_secret_name,
 )
 from valkeyctl.kube.pods.selectors import Labels
-from valkeyctl.providers.base import ResourceArgs
+from valkeyctl.kube.records.desired_state import ReplicationSection, SentinelConfig
+from valkeyctl.kube.records.storage import Storage
+from valkeyctl.operations.inputs.instance import InstanceInputs, PodTemplate, SentinelStart
+from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
 
 from .args.deferred import lazy
 from .args.instance import Persistence
@@ -37,7 +40,7 @@ from .manifests.pod.scheduling import dry_run_placement
 from .manifests.pod.template import ServerPod
 from .manifests.rbac import Rule, sentinel_rule
 from .manifests.sentinel import SECRETS_DIR, SentinelPods, pod_template, sentinel_id
-from .manifests.workloads import storage_of
+from .manifests.workloads import volumes_of
 from .names import sentinel_name_problem
 from .replication import GroupServers, ValkeyReplicationGroup
 from .sentinel import InstanceContext, ValkeySentinel, sentinel_certificate_names
@@ -115,18 +118,14 @@ class FailoverServers(GroupServers[FailoverArgs]):
         """Return the Secrets of a replication group, and that of the Sentinels' clients."""
         return [*super().connection_sources(), self.sentinel_set]
 
-    def preflight_args(self) -> ResourceArgs:
-        """Return the inputs of a replication group, and those that describe its Sentinels."""
-        return {
-            **super().preflight_args(),
-            "sentinels": self.derive(self._sentinel),
-            "sentinel_storage": self.derive(self._sentinel_storage),
-            "sentinel_start": self.derive(self._sentinel_start),
-        }
-
-    def assignment_args(self) -> ResourceArgs:
-        """Return the inputs of `PrimaryAssignment`."""
-        return {**super().assignment_args(), "sentinel": self.derive(self._sentinel)}
+    def resource_args(self) -> ResourceArgs:
+        """Add the Sentinels."""
+        field = self.inputs.field
+        section = args_of(ReplicationSection)(sentinel=cast("SentinelConfig", self.derive(self._sentinel)))
+        own = args_of(InstanceInputs)(
+            sentinel_storage=field(self._sentinel_storage), sentinel_start=field(self._sentinel_start)
+        )
+        return {**super().resource_args(), **section, **own}
 
     def sentinel_args(self) -> SentinelArgs:
         """Return the arguments of the instance's Sentinels. Image, storage and Pod settings default to the servers'."""
@@ -149,51 +148,46 @@ class FailoverServers(GroupServers[FailoverArgs]):
         # Validation would defer a namespace that is an Output, but the manifests use that Output directly.
         return inherited.model_copy(update={"namespace": args.namespace})
 
-    def _sentinel(self) -> Mapping[str, Any]:
+    def _sentinel(self) -> ResourceArgs:
+        """Return the encoded `SentinelConfig`. The fields that contain the namespace may be Outputs."""
         settings = self.args.sentinel
         name = self.instance
         namespace = self.args.namespace
         members = range(settings.members)
-        return {
-            "name": settings.primary_name or _from_namespace(namespace, partial(monitored_name, name)),
-            "set": self.sentinel_set,
-            "namespace": None,
-            "hosts": [_from_namespace(namespace, partial(self._address, ordinal)) for ordinal in members],
-            "replicas": settings.members,
-            "quorum": settings.effective_quorum,
-            "any_quorum": settings.allow_small_quorum,
-            "down_after_ms": settings.down_after_ms,
-            "failover_timeout_ms": settings.failover_timeout_ms,
-            "parallel_syncs": settings.parallel_syncs,
-            "port": SENTINEL_PORT,
-            "ids": {
-                str(n): _from_namespace(namespace, partial(sentinel_id, f"{self.sentinel_set}-{n}")) for n in members
-            },
-            "credentials": system_credentials(self.sentinel_set, tls=self._tls_secret),
-            "monitor_as": system_credentials(self.sentinel_set, acl.SENTINEL),
-            "own": settings.reference is None,
-        }
+        return args_of(SentinelConfig)(
+            name=settings.primary_name or _from_namespace(namespace, partial(monitored_name, name)),
+            set_name=self.sentinel_set,
+            hosts=tuple(_from_namespace(namespace, partial(self._address, ordinal)) for ordinal in members),
+            replicas=settings.members,
+            quorum=settings.effective_quorum,
+            any_quorum=settings.allow_small_quorum,
+            down_after_ms=settings.down_after_ms,
+            failover_timeout_ms=settings.failover_timeout_ms,
+            parallel_syncs=settings.parallel_syncs,
+            port=SENTINEL_PORT,
+            ids={n: _from_namespace(namespace, partial(sentinel_id, f"{self.sentinel_set}-{n}")) for n in members},
+            credentials=system_credentials(self.sentinel_set, tls=self._tls_secret),
+            monitor_as=system_credentials(self.sentinel_set, acl.SENTINEL),
+            own=settings.reference is None,
+        )
 
     def _address(self, ordinal: int, namespace: str) -> str:
         owner = self.args.sentinel.owner_of(self.instance)
         host = sentinel_host(owner, namespace, ordinal, self.args.networking.cluster_domain)
         return f"{host}:{SENTINEL_PORT}"
 
-    def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
-        """Return the Sentinels' storage, False if they have no volumes, or None if another instance owns them."""
+    def _sentinel_storage(self) -> Storage | None:
+        """Return the Sentinels' storage, or None if another instance owns them."""
         if self.args.sentinel.reference:
             return None
-        return storage_of(self._sentinel_persistence()) or False
+        return volumes_of(self._sentinel_persistence())
 
-    def _sentinel_start(self) -> Mapping[str, Any] | None:
+    def _sentinel_start(self) -> SentinelStart | None:
         image = self.args.sentinel.image
         if image is None or is_supported_release(image):
             return None
         pods = self._sentinel_pods()
-        return {
-            "image": pods.args.server_image,
-            "placement": dry_run_placement(pods.args.scheduling, pod_template(pods)),
-        }
+        return SentinelStart(pods.args.server_image, dry_run_placement(pods.args.scheduling, pod_template(pods)))
 
     def _sentinel_pods(self) -> SentinelPods:
         identity = replace(self.identity, instance=self.args.sentinel.owner_of(self.instance), architecture=SENTINEL)
@@ -214,11 +208,11 @@ class FailoverServers(GroupServers[FailoverArgs]):
         pods = self._sentinel_pods()
         return [*super()._pod_labels(), {**pods.identity.labels(), **(pods.args.pod_labels or {})}]
 
-    def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
+    def _pod_templates(self) -> tuple[PodTemplate, ...]:
         if self.args.sentinel.reference is not None:
             return super()._pod_templates()
         pods = self._sentinel_pods()
-        return [*super()._pod_templates(), (pods.set_name, pods.key, pod_template(pods))]
+        return (*super()._pod_templates(), PodTemplate(pods.set_name, pods.key, pod_template(pods)))
 
     def _with_topology(self, pod: ServerPod) -> ServerPod:
         # Only the Sentinels of the smallest set, so that scaling it replaces no server Pod. The agents read the full
@@ -244,6 +238,8 @@ class FailoverServers(GroupServers[FailoverArgs]):
         return names.extended_with(sentinel_certificate_names(self.sentinel_set, own.replicas))
 
 
-def _from_namespace(namespace: pulumi.Input[str], function: Callable[[str], str]) -> pulumi.Input[str]:
-    """Apply `function` to the namespace. A plain string gives a plain result, so that a preview can show it."""
-    return function(namespace) if isinstance(namespace, str) else pulumi.Output.from_input(namespace).apply(function)
+def _from_namespace(namespace: pulumi.Input[str], function: Callable[[str], str]) -> str:
+    """Apply `function` to the namespace, for `args_of`. A plain string gives a result that a preview can show."""
+    if isinstance(namespace, str):
+        return function(namespace)
+    return as_field(pulumi.Output.from_input(namespace).apply(function))

@@ -16,8 +16,10 @@ import pulumi
 from pulumi import ResourceOptions, ResourceTransformationArgs, ResourceTransformationResult
 from pydantic import BaseModel, ValidationError
 
-from valkeyctl.providers import Preflight
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
+from valkeyctl.providers.resources.base import as_field
+from valkeyctl.providers.resources.preflight import Preflight
 
 from .args.deferred import Deferred, UnresolvedError, given_fields, is_output, is_plain, resolver
 from .args.instance import Location
@@ -95,6 +97,10 @@ class Inputs(Generic[ArgsT_co]):
         A change to a referenced Secret would therefore delete the StatefulSet.
         """
         return function() if self._resolution is None else output_of(self._evaluate(function))
+
+    def field(self, function: Callable[[], T | None]) -> T:
+        """Derive and encode a field of a record, as an argument of `args_of`. None selects the field's default."""
+        return as_field(self.derive(lambda: encode(function())))
 
     def read(self, function: Callable[[], T]) -> pulumi.Input[T]:
         """Return the result of `function` like `derive`, but as a plain value if it reads no Output."""

@@ -16,8 +16,8 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 
 from valkeyctl.providers import Connection
-from valkeyctl.providers.base import DELETE_UNREACHABLE
 from valkeyctl.providers.pulumi_compat import ProviderInputs
+from valkeyctl.providers.resources.base import DELETE_UNREACHABLE
 
 if sys.platform != "win32":
     import pwd

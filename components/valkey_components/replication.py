@@ -9,9 +9,11 @@ import pulumi
 from pulumi import Alias, ResourceOptions
 
 from valkeyctl.kube.labels import FAILOVER, REPLICA, primary_service_name, replicas_service_name
-from valkeyctl.kube.records.serialization import encode
-from valkeyctl.providers import PrimaryAssignment
-from valkeyctl.providers.base import ResourceArgs
+from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig
+from valkeyctl.operations.inputs.instance import InstanceInputs
+from valkeyctl.operations.inputs.props import SwitchoverSpec
+from valkeyctl.providers.resources.assignment import PrimaryAssignment
+from valkeyctl.providers.resources.base import ResourceArgs, args_of
 
 from .args.replication import FailoverArgs, ReplicaArgs
 from .base import ValkeyInstance, component_type
@@ -68,7 +70,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
             workloads = create_workloads(children, servers, SHARD, prerequisites, *sentinel_workloads)
             last = children.options(children.preflight, *workloads.values(), *sentinel_monitors)
             assignment = PrimaryAssignment(
-                servers.instance, children.access.connection, servers.assignment_args(), workloads, last
+                servers.instance, children.access.connection, self._resource_args, workloads, last
             )
             create_monitoring(children, servers, assignment)
 
@@ -103,30 +105,33 @@ class GroupServers(Servers[GroupArgsT_co]):
     def _topology_rules(self) -> Sequence[Rule]:
         return replication_rules(self.instance)
 
-    def _shared_args(self) -> ResourceArgs:
-        """Add the architecture, and the source that the instance follows."""
-        return {**super()._shared_args(), "architecture": self.architecture, "source": self.derive(self._source)}
-
-    def assignment_args(self) -> ResourceArgs:
-        """Return the inputs of `PrimaryAssignment`."""
+    def resource_args(self) -> ResourceArgs:
+        """Add the choice of the primary, and the source that the instance follows."""
         args = self.args
-        derive = self.derive
-        return {
-            **super().assignment_args(),
-            "primary_ordinal": derive(lambda: args.primary),
-            "switchover": derive(
-                lambda: args.switchover and {"to": str(args.switchover.to), "token": args.switchover.token}
-            ),
-            "automatic_failover_s": derive(lambda: args.lease_duration_s),
-            "min_replicas_to_write": derive(lambda: args.min_replicas_to_write or 0),
-            "promotion_token": derive(lambda: args.standby and args.standby.promotion_token),
-            "zone_hints": derive(lambda: bool(args.networking.access.traffic_distribution) or None),
-        }
+        field = self.inputs.field
+        section = args_of(ReplicationSection)(
+            primary_ordinal=field(lambda: args.primary),
+            automatic_failover_s=field(lambda: args.lease_duration_s),
+            min_replicas_to_write=field(lambda: args.min_replicas_to_write or 0),
+            source=field(self._source),
+            zone_hints=field(lambda: bool(args.networking.access.traffic_distribution) or None),
+        )
+        own = args_of(InstanceInputs)(
+            architecture=self.architecture,
+            switchover=field(self._switchover),
+            promotion_token=field(lambda: args.standby and args.standby.promotion_token),
+        )
+        return {**super().resource_args(), **section, **own}
 
-    def _source(self) -> Mapping[str, Any] | None:
-        """Return the `source` input of `PrimaryAssignment`, or None if the instance follows no source."""
+    def _source(self) -> SourceConfig | None:
         source = self.args.followed_source
-        return None if source is None else encode(source_config(source, standby=self.args.is_standby))
+        return None if source is None else source_config(source, standby=self.args.is_standby)
+
+    def _switchover(self) -> SwitchoverSpec | None:
+        request = self.args.switchover
+        if request is None:
+            return None
+        return SwitchoverSpec(None if request.to == "any" else int(request.to), request.token)
 
     def _certificate_names(self) -> CertificateNames:
         role_services = [primary_service_name(self.instance), replicas_service_name(self.instance)]

@@ -12,8 +12,11 @@ from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
-from valkeyctl.providers import Preflight, SentinelMonitor
-from valkeyctl.providers.base import ResourceArgs
+from valkeyctl.operations.inputs.instance import InstanceInputs, PodTemplate, StartInputs
+from valkeyctl.operations.inputs.props import SentinelInputs
+from valkeyctl.providers.resources.assignment import SentinelMonitor
+from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
+from valkeyctl.providers.resources.preflight import Preflight
 
 from .args.access import Access
 from .args.instance import Location
@@ -169,33 +172,33 @@ class ValkeySentinel(pulumi.ComponentResource):
         access = labeling(access_of(self, name, args.connection), added)
         options = inputs.preflight_options(self, opts)
         preflight = Preflight(
-            name, access.connection, self._preflight_args(), provider_id=access.provider_id, opts=options
+            name, access.connection, self._preflight_args(inputs), provider_id=access.provider_id, opts=options
         )
         children = Children(self, inputs, access, self._identity, preflight, added)
         with preflight.collecting_objects():
             certificate = create_certificate(children, args.tls)
             self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, after=certificate))
 
-    def _preflight_args(self) -> ResourceArgs:
+    def _preflight_args(self, inputs: Inputs[Location]) -> ResourceArgs:
         name = self._pods.set_name
         args = self._args
-        derive = self._derive
+        field = inputs.field
         dns_names = sentinel_certificate_names(name, args.replicas)
-        return {
-            "owner": self._identity.owner,
-            "namespace": args.namespace,
-            "instance": name,
-            "architecture": SENTINEL,
-            "timeout_s": TIMEOUT_S,
-            "pod_templates": derive(lambda: [(name, self._pods.key, self._template())]),
-            "start": derive(lambda: None if is_supported_release(args.server_image) else {"image": args.server_image}),
-            "dry_run_placement": derive(lambda: dry_run_placement(args.scheduling, self._template())),
-            "storage": derive(lambda: workloads.storage_of(args.persistence)),
-            "version": derive(lambda: version_label(args.server_image)),
-            "tls": derive(lambda: preflight_input(args.networking, name, dns_names)),
-            "cluster_domain": derive(lambda: args.networking.cluster_domain),
-            "paused": False,
-        }
+        return args_of(InstanceInputs)(
+            owner=self._identity.owner,
+            namespace=as_field(args.namespace),
+            instance=name,
+            architecture=SENTINEL,
+            timeout_s=TIMEOUT_S,
+            pod_templates=field(lambda: (PodTemplate(name, self._pods.key, self._template()),)),
+            start=field(lambda: None if is_supported_release(args.server_image) else StartInputs(args.server_image)),
+            dry_run_placement=field(lambda: dry_run_placement(args.scheduling, self._template())),
+            volumes=field(lambda: workloads.volumes_of(args.persistence)),
+            version=field(lambda: version_label(args.server_image)),
+            tls=field(lambda: preflight_input(args.networking, name, dns_names)),
+            cluster_domain=field(lambda: args.networking.cluster_domain),
+            paused=False,
+        )
 
     def _create_children(self, context: InstanceContext) -> None:
         name = self._pods.set_name
@@ -208,18 +211,19 @@ class ValkeySentinel(pulumi.ComponentResource):
         self.workload = children.statefulset(
             name, template, *prerequisites, size=args.replicas, paused=context.paused, persistence=args.persistence
         )
-        desired = {
-            "owner": identity.owner,
-            "namespace": args.namespace,
-            "set_name": name,
-            "replicas": args.replicas,
-            "port": SENTINEL_PORT,
-            "credentials": derive(lambda: system_credentials(name, tls=self._pods.tls or "")),
-            "workload_revision": derive(self._revision),
-            "paused": context.paused,
-            "timeout_s": context.timeout_s,
-            "volumes": derive(lambda: workloads.volumes_of(args.persistence)),
-        }
+        field = children.inputs.field
+        desired = args_of(SentinelInputs)(
+            owner=identity.owner,
+            namespace=as_field(args.namespace),
+            set_name=name,
+            replicas=args.replicas,
+            port=SENTINEL_PORT,
+            credentials=field(lambda: system_credentials(name, tls=self._pods.tls or "")),
+            workload_revision=field(self._revision),
+            paused=context.paused,
+            timeout_s=as_field(context.timeout_s),
+            volumes=field(lambda: workloads.volumes_of(args.persistence)),
+        )
         self.monitor = SentinelMonitor(
             name, children.access.connection, desired, self.workload, children.options(self.workload)
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from hashlib import sha256
 from typing import Any, ClassVar, Generic, TypeVar
@@ -26,9 +26,14 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.pods.selectors import Labels
 from valkeyctl.kube.pods.size import size_of, sized_revision, without_size
-from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL, ConnectionSecretSpec
+from valkeyctl.kube.records.desired_state import (
+    EXTRA_ORDINAL,
+    ConnectionSecretSpec,
+)
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.providers.base import ResourceArgs
+from valkeyctl.operations.inputs.instance import InstanceInputs, PodTemplate, TlsInputs
+from valkeyctl.operations.inputs.props import ExtraCopyMode
+from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
 
 from .args.cluster import ClusterArgs
 from .args.instance import config_warnings, name_problems
@@ -206,70 +211,54 @@ class Servers(Generic[ArgsT_co]):
         """Return the RBAC rules that only the agents of this topology need."""
         return ()
 
-    def _shared_args(self) -> ResourceArgs:
-        """Return the inputs of both `Preflight` and the assignment. A subclass adds its own, here and below."""
+    def resource_args(self) -> ResourceArgs:
+        """Return the inputs of the dynamic resources. A subclass adds those of its topology."""
         args = self.args
-        derive = self.derive
-        return {
-            "owner": self.identity.owner,
-            "namespace": args.namespace,
-            "instance": self.instance,
-            "replicas": args.replicas,
-            "port": CLIENT_PORT,
-            "cluster_domain": derive(lambda: args.networking.cluster_domain),
-            "credentials": self.credentials,
-            "timeout_s": derive(lambda: args.timeout_s),
-            "allow_data_loss": derive(lambda: args.allow_data_loss),
-            "persistent": derive(lambda: persists_data(args)),
-            "users": derive(lambda: encode(self.users)),
-            "connection_secrets": derive(lambda: encode(self.connection_secrets)),
-            "workload_revision": derive(self.revision),
-            "may_add_replica": derive(self._may_add_replica),
-            "extra_copy": derive(lambda: args.rollout.extra_copy),
-            "version": derive(lambda: version_label(args.server_image)),
-            "paused": args.paused,
-            "access": derive(lambda: access_input(args.networking.access, args.exposed_services)),
-        }
-
-    def preflight_args(self) -> ResourceArgs:
-        """Return the fields of `PreflightInputs`."""
-        args = self.args
-        derive = self.derive
-        return {
-            **self._shared_args(),
-            "pod_templates": derive(self._pod_templates),
-            "job_templates": derive(lambda: [(name, "", spec()) for name, spec in self.cron_jobs().items()]),
-            "storage": derive(lambda: workloads.storage_of(args.persistence)),
-            "start": derive(lambda: start_input(args)),
-            "dry_run_placement": derive(
+        field = self.inputs.field
+        return args_of(InstanceInputs)(
+            owner=self.identity.owner,
+            namespace=as_field(args.namespace),
+            instance=self.instance,
+            replicas=args.replicas,
+            port=CLIENT_PORT,
+            cluster_domain=field(lambda: args.networking.cluster_domain),
+            credentials=as_field(self.credentials),
+            timeout_s=field(lambda: args.timeout_s),
+            allow_data_loss=field(lambda: args.allow_data_loss),
+            persistent=field(lambda: persists_data(args)),
+            users=field(lambda: self.users),
+            connection_secrets=field(lambda: self.connection_secrets),
+            workload_revision=field(self.revision),
+            may_add_replica=field(self._may_add_replica),
+            extra_copy=field(lambda: ExtraCopyMode(args.rollout.extra_copy)),
+            version=field(lambda: version_label(args.server_image)),
+            paused=args.paused,
+            access=field(lambda: access_input(args.networking.access, args.exposed_services)),
+            heal=field(lambda: args.agent.heal),
+            settings=field(lambda: settings_input(args)),
+            memory_limit=field(lambda: memory_limit(args)),
+            size=field(lambda: size_of({"resources": args.resources.model_dump(exclude_none=True)})),
+            modules=field(lambda: [module.path for module in args.modules or ()] or None),
+            warnings=field(lambda: configuration_warnings(args) or None),
+            rotate=field(lambda: args.auth.rotate),
+            volumes=field(lambda: workloads.volumes_of(args.persistence)),
+            backup_location=field(lambda: args.backup and location_of(args.backup.destination, self.instance)),
+            bootstrap=field(lambda: bootstrap_input(self.instance, args)),
+            pod_templates=field(self._pod_templates),
+            job_templates=field(
+                lambda: tuple(PodTemplate(name, "", spec()) for name, spec in self.cron_jobs().items())
+            ),
+            start=field(lambda: start_input(args)),
+            dry_run_placement=field(
                 lambda: dry_run_placement(args.scheduling, self._template()) if start_input(args) else None
             ),
-            "tls": derive(self.tls_input),
-            "settings": derive(lambda: settings_input(args)["live"]),
-            "allow_downtime": args.may_stop_pods,
-            "client_secret": derive(lambda: {"secretName": self.password.name, "key": self.password.key}),
-            "has_bootstrap": args.bootstrap_job is not None,
-        }
+            tls=field(self.tls_input),
+            allow_downtime=args.may_stop_pods,
+            client_secret=field(lambda: {"secretName": self.password.name, "key": self.password.key}),
+            has_bootstrap=args.bootstrap_job is not None,
+        )
 
-    def assignment_args(self) -> ResourceArgs:
-        """Return the fields of `AssignmentInputs`."""
-        args = self.args
-        derive = self.derive
-        return {
-            **self._shared_args(),
-            "heal": derive(lambda: args.agent.heal),
-            "settings": derive(lambda: settings_input(args)),
-            "memory_limit": derive(lambda: memory_limit(args)),
-            "size": derive(lambda: size_of({"resources": args.resources.model_dump(exclude_none=True)})),
-            "modules": derive(lambda: [module.path for module in args.modules or ()] or None),
-            "warnings": derive(lambda: configuration_warnings(args) or None),
-            "rotate": derive(lambda: args.auth.rotate),
-            "volumes": derive(lambda: workloads.volumes_of(args.persistence)),
-            "backup_location": derive(lambda: args.backup and location_of(args.backup.destination, self.instance)),
-            "bootstrap": derive(lambda: encode(bootstrap_input(self.instance, args))),
-        }
-
-    def tls_input(self) -> dict[str, Any] | None:
+    def tls_input(self) -> TlsInputs | None:
         """Return the `tls` input of `Preflight` and `IssuedCertificate`."""
         return tls.preflight_input(self.args.networking, self.instance, self._certificate_names())
 
@@ -301,6 +290,6 @@ class Servers(Generic[ArgsT_co]):
         labels = template_labels(self._template())
         return [labels | selector(self.instance, shard) for shard in range(self.shards)]
 
-    def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
+    def _pod_templates(self) -> tuple[PodTemplate, ...]:
         """Return the `pod_templates` input of `Preflight`."""
-        return [(workload_name(self.instance, 0), "", self._template())]
+        return (PodTemplate(workload_name(self.instance, 0), "", self._template()),)

@@ -34,7 +34,7 @@ from valkeyctl.backup.storage import (
     NotFoundError,
 )
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.operations.steps.backup.buckets import bucket_access
+from valkeyctl.operations.inputs.buckets import bucket_access
 
 __all__ = ["fake", "job", "s3"]
 pytestmark = pytest.mark.timeout(600)

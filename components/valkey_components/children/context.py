@@ -14,9 +14,9 @@ from pulumi import ResourceOptions
 
 from valkeyctl.kube.api.objects import AddedMetadata, with_added
 from valkeyctl.kube.labels import RECLAIM_ANNOTATION, SENTINEL, STORAGE_ANNOTATION, system_secret_name
-from valkeyctl.providers import Connection, Password, PodCode, Preflight, SystemPasswords
-from valkeyctl.providers.code import PodCodeArgs
-from valkeyctl.providers.password import SecretLocation
+from valkeyctl.providers import Connection
+from valkeyctl.providers.resources.objects import Password, PodCode, PodCodeArgs, SecretLocation, SystemPasswords
+from valkeyctl.providers.resources.preflight import Preflight
 
 from ..args.access import Access
 from ..args.deferred import is_output

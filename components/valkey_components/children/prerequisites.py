@@ -24,8 +24,9 @@ from valkeyctl.kube.labels import (
     external_service_name,
     job_status_name,
 )
-from valkeyctl.providers import BackupDestination, UpgradeBackup
-from valkeyctl.providers.certificate import IssuedCertificate
+from valkeyctl.kube.records.serialization import decode
+from valkeyctl.operations.inputs.instance import TlsInputs
+from valkeyctl.providers.resources.steps import BackupDestination, IssuedCertificate, UpgradeBackup
 
 from ..args.backup import JobSettings, Pvc
 from ..args.bootstrap import SourceServer
@@ -92,7 +93,7 @@ def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resou
     metadata: Any = children.identity.metadata(name, annotations=NO_WAIT)
     owned = {"labels": children.identity.labels(), "annotations": {OWNER_ANNOTATION: children.identity.owner}}
     spec = pulumi.Output.all(args["tls"], namespace, children.added).apply(
-        lambda known: certificate_spec(known[0], known[1], with_added(owned, known[2]))
+        lambda known: certificate_spec(decode(TlsInputs, known[0]), known[1], with_added(owned, known[2]))
     )
     certificate = kubernetes.apiextensions.CustomResource(
         name, CERT_MANAGER_API, "Certificate", metadata=metadata, spec=spec, opts=children.object_options()

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 from itertools import chain
 from pathlib import PurePosixPath
-from typing import Any
 
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, VOLUME
@@ -21,6 +20,7 @@ from valkeyctl.dataplane.memory_budget import (
 )
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.settings import directive, loadmodule_directive, paused_directives
+from valkeyctl.operations.inputs.instance import StartInputs
 
 from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting
@@ -109,7 +109,7 @@ def modules_input(args: Settings) -> list[list[str]]:
     return [[module.path, *(module.args or ())] for module in args.modules or ()]
 
 
-def start_input(args: Settings) -> dict[str, Any] | None:
+def start_input(args: Settings) -> StartInputs | None:
     """Return the `start` input of `Preflight`, or None for a supported image with the defaults, which need no dry run.
 
     The dry-run Pod lacks the added volumes. If a module, or a file in its arguments or settings, is on one, the modules
@@ -123,11 +123,8 @@ def start_input(args: Settings) -> dict[str, Any] | None:
     mounts = [str(mount.get("mountPath")) for mount in args.added_server_mounts] if values else []
     if any(PurePosixPath(value).is_relative_to(mount) for value in values for mount in mounts):
         settings = {name: value for name, value in settings.items() if not is_module_setting(name)}
-        return {"image": args.server_image, "settings": settings, "lacks_modules": True}
-    start: dict[str, Any] = {"image": args.server_image, "settings": settings}
-    if modules:
-        start["modules"] = modules
-    return start
+        return StartInputs(args.server_image, settings, lacks_modules=True)
+    return StartInputs(args.server_image, settings, modules)
 
 
 def _render_file(

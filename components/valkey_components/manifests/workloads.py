@@ -10,8 +10,7 @@ from pulumi import Input
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import DATA_VOLUME, EVICTABLE_LABEL
-from valkeyctl.kube.records.serialization import encode
-from valkeyctl.kube.records.storage import storage_from
+from valkeyctl.kube.records.storage import NO_STORAGE, Storage
 
 from ..args.backup import Pvc
 from ..args.deferred import Derive
@@ -44,17 +43,11 @@ def claim_spec(persistence: Persistence | Pvc, derive: Derive) -> PersistentVolu
     return spec
 
 
-def storage_of(persistence: Persistence | None) -> dict[str, Any] | None:
-    """Return the `storage` input of `Preflight`, or None without persistence."""
+def volumes_of(persistence: Persistence | None) -> Storage:
+    """Return the volume of each Pod, as an input of the dynamic resources."""
     if persistence is None:
-        return None
-    retain = persistence.reclaim_policy == "Retain"
-    return {"size": persistence.size, "storageClassName": persistence.storage_class_name, "retain": retain}
-
-
-def volumes_of(persistence: Persistence | None) -> dict[str, Any]:
-    """Return the `volumes` input of a resource that replaces Pods."""
-    return encode(storage_from(storage_of(persistence)))
+        return NO_STORAGE
+    return Storage(persistence.size, persistence.storage_class_name, retain=persistence.reclaim_policy == "Retain")
 
 
 #: A change to these fields would make Pulumi replace the StatefulSet and all its Pods at once. A rollout changes

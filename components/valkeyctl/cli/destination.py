@@ -23,8 +23,8 @@ from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
+from valkeyctl.operations.inputs.buckets import bucket_access, server_variables
 from valkeyctl.operations.inputs.props import BucketAccess
-from valkeyctl.operations.steps.backup.buckets import bucket_access, server_variables
 from valkeyctl.operations.steps.bootstrap.estimate import open_bucket
 from valkeyctl.operations.steps.bootstrap.forward import Forwarder
 

@@ -13,12 +13,11 @@ Kubernetes only starts the servers. These resources give them their roles and sl
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Any, ClassVar
+from typing import ClassVar
 
-import pulumi
 from pulumi import dynamic
 
 from valkeyctl.operations.apply.update import update
@@ -40,65 +39,12 @@ from valkeyctl.operations.steps.teardown import begin_deletion
 from valkeyctl.operations.steps.updater import DriftQuery, Observation, Topology
 from valkeyctl.operations.topology.cluster import ClusterTopology
 from valkeyctl.operations.topology.replication import ReplicationTopology
-from valkeyctl.providers.base import Connection, Props, Provider, ResourceArgs, resource_props, with_secret_outputs
-from valkeyctl.providers.preflight import InstanceResource
+from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.run import Request
-from valkeyctl.providers.templates import Workload, take_templates, templates_input
+from valkeyctl.providers.templates import take_templates
 
 #: Outputs that keep their previous value if an update does not report one.
 _RETAINED_OUTPUTS = ("server_version", "primary", "bootstrapped", "restore_tokens")
-
-
-class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
-    """The membership, slots and roles of a cluster. Each cluster has one, which depends on all its shards."""
-
-    phase: pulumi.Output[str]
-    conditions: pulumi.Output[list[dict[str, str]]]
-    endpoints: pulumi.Output[dict[str, Any]]
-    layout: pulumi.Output[dict[str, str]]
-    primaries: pulumi.Output[dict[str, str]]
-    server_version: pulumi.Output[str]
-
-    def __init__(
-        self,
-        name: str,
-        connection: Connection,
-        args: ResourceArgs,
-        workloads: Mapping[str, Workload],
-        opts: pulumi.ResourceOptions,
-    ) -> None:
-        # Pulumi sets an output attribute only if a property has its name.
-        outputs = dict.fromkeys(SlotAssignment.__annotations__)
-        props = resource_props(connection, args, input_keys()) | templates_input(workloads) | outputs
-        super().__init__(SlotAssignmentProvider(), name, props, with_secret_outputs(opts))
-
-
-class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignment"):
-    """The roles and Sentinel monitoring of a replication group. Each `replica` or `failover` instance has one.
-
-    It depends on the instance's StatefulSet, and on the `SentinelMonitor` of the instance's own Sentinels.
-    """
-
-    phase: pulumi.Output[str]
-    conditions: pulumi.Output[list[dict[str, str]]]
-    endpoints: pulumi.Output[dict[str, Any]]
-    formed: pulumi.Output[bool]
-    primary: pulumi.Output[str]
-    issued_token: pulumi.Output[str | None]
-    server_version: pulumi.Output[str]
-
-    def __init__(
-        self,
-        name: str,
-        connection: Connection,
-        args: ResourceArgs,
-        workloads: Mapping[str, Workload],
-        opts: pulumi.ResourceOptions,
-    ) -> None:
-        # Pulumi sets an output attribute only if a property has its name.
-        outputs = dict.fromkeys(PrimaryAssignment.__annotations__)
-        props = resource_props(connection, args, input_keys()) | templates_input(workloads) | outputs
-        super().__init__(PrimaryAssignmentProvider(), name, props, with_secret_outputs(opts))
 
 
 class AssignmentProvider(Provider):
@@ -154,7 +100,7 @@ class AssignmentProvider(Provider):
         now owns the instance.
         """
         refuse_newer_state(props)
-        begin_deletion(props, request.engine, request.urn)
+        begin_deletion(parse_inputs(props), request.engine, request.urn)
 
     def _has_drifted(self, olds: Props, news: Props, request: Request) -> bool:
         """Return whether `read` has found a difference from the inputs of the last update, and log the repairs."""
@@ -167,8 +113,8 @@ class AssignmentProvider(Provider):
     def _preview_update(self, olds: Props, news: Props, request: Request) -> bool:
         """Log what an update would do, and return whether one is needed."""
         engine = request.engine
-        preview.log_unchanged_bootstrap(olds, news, engine)
         change = SpecChange.of(olds, news)
+        preview.log_unchanged_bootstrap(change, engine)
         new = change.new
         if request.run.has_downtime.get(new.owner):
             return True
@@ -283,15 +229,3 @@ class ShardGuardProvider(Provider):
     def on_delete(self, props: Props, request: Request) -> None:
         """Return if the shard can be deleted safely, and otherwise raise ShardStillNeededError. Read-only."""
         require_shard_drained(instance_ref_of(props), int(props["shard"]), request.engine)
-
-
-class ShardGuard(InstanceResource, module="valkey", name="ShardGuard"):
-    """A deletion guard for one shard. It depends on the shard's workloads, so Pulumi must delete it first.
-
-    Its deletion fails while the shard owns or imports slots or holds keys, or while that cannot be determined. The
-    exception is a destroy of the whole instance, which `SlotAssignment` has recorded in the status ConfigMap by then.
-    The input `shard` is the shard's number.
-    """
-
-    provider_class = ShardGuardProvider
-    shared_keys = ("credentials",)

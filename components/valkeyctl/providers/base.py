@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, ClassVar
 
-import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -20,55 +17,10 @@ from valkeyctl.providers.pulumi_compat import (
     plain_props,
 )
 from valkeyctl.providers.replace_guard import ResourceKey
+from valkeyctl.providers.resources.base import DELETE_UNREACHABLE
 from valkeyctl.providers.run import Request, Run
 
-#: Properties of every dynamic resource that are secret in Pulumi's state. A kubeconfig contains keys and tokens.
-SECRET_OUTPUTS = ["kubeconfig"]
-#: With the value "true", pulumi-kubernetes drops the resources of an unreachable cluster from the state. Its errors
-#: advise that, so the dynamic resources do the same in a destroy.
-DELETE_UNREACHABLE = "PULUMI_K8S_DELETE_UNREACHABLE"
-
-
-@dataclass(frozen=True)
-class Connection:
-    """Connection to the Kubernetes API server and the Pods.
-
-    Attributes:
-        context: Kubeconfig context. Set it so that switching contexts cannot redirect `pulumi up` to another cluster.
-            None selects the current context.
-        kubeconfig: Contents or path of a kubeconfig, always stored as a secret. None selects $KUBECONFIG, then
-            ~/.kube/config, then the ServiceAccount of the Pod in which Pulumi runs.
-        transport: "portForward" connects to Pods through the API server. "direct" connects to the Pod IPs, which works
-            only from inside the cluster network.
-    """
-
-    context: pulumi.Input[str] | None = None
-    kubeconfig: pulumi.Input[str] | None = None
-    transport: str = "portForward"
-
-    def props(self) -> dict[str, Any]:
-        """Return the connection as inputs of a dynamic resource, with the kubeconfig marked as a secret."""
-        secret = None if self.kubeconfig is None else pulumi.Output.secret(self.kubeconfig)
-        return {"context": self.context, "kubeconfig": secret, "transport": self.transport}
-
-
-def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceOptions:
-    """Return `opts` with `SECRET_OUTPUTS` added to its secret outputs, and all other options unchanged."""
-    own = pulumi.ResourceOptions(additional_secret_outputs=SECRET_OUTPUTS)
-    return pulumi.ResourceOptions.merge(own, opts) if opts is not None else own
-
-
 Props = dict[str, Any]
-#: The inputs of a resource, by the field of its record in `operations`. A nested record has the form of `encode`.
-#: Each name is in Pulumi's state, so it is permanent. None selects the field's default.
-ResourceArgs = Mapping[str, Any]
-
-
-def resource_props(connection: Connection, args: ResourceArgs, keys: Collection[str]) -> Props:
-    """Return the inputs of a resource. Raises TypeError for one that is not in `keys`, and so would be ignored."""
-    if unexpected := sorted(args.keys() - keys):
-        raise TypeError(f"no field decodes the input {unexpected[0]}")
-    return {**connection.props(), **args}
 
 
 class Provider(dynamic.ResourceProvider):
@@ -80,8 +32,6 @@ class Provider(dynamic.ResourceProvider):
     `operations.inputs.props.UNKNOWN`.
     """
 
-    # The pickle holds only a class name, so making it secret would only add noise to every diff.
-    serialize_as_secret_always: bool = False
     #: Shared by all providers. The SDK unpickles them, so it cannot be an argument. Hooks use `Request.run`.
     _run: ClassVar[Run] = Run()
     #: Whether an instance has exactly one such resource. If so, it must not exist under two URNs.

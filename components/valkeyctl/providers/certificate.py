@@ -7,7 +7,6 @@ from valkeyctl.operations.check.tls import check_issued_certificate
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request
 
 
@@ -27,13 +26,3 @@ class IssuedCertificateProvider(Provider):
         """Wait for the certificate and validate it. Read-only. Raises like `await_issued_certificate`."""
         await_issued_certificate(Change.of(olds, news, request.engine))
         return news
-
-
-class IssuedCertificate(InstanceResource, module="valkey", name="IssuedCertificate"):
-    """The result of a cert-manager Certificate: a Secret that is ready for use. The workloads depend on it.
-
-    The Certificate has the name of its Secret, and cert-manager has `timeout_s` seconds to issue it.
-    """
-
-    provider_class = IssuedCertificateProvider
-    shared_keys = ("architecture", "tls", "timeout_s", "allow_downtime")

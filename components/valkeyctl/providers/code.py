@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
-
-import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -13,31 +9,9 @@ from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, owners
 from valkeyctl.operations.inputs.session import client_of
 from valkeyctl.operations.steps.pods.code import CodeStore
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.bundle.archive import code_files, digest_of
 from valkeyctl.providers.run import Request
-
-
-@dataclass(frozen=True, kw_only=True)
-class PodCodeArgs:
-    """The current version of the code.
-
-    Attributes:
-        family: The name that all versions share.
-        config_map: The name of this version's ConfigMap.
-        texts: The scripts and other text files, by name.
-        bundle: The name of the Python bundle, which the provider builds, or None.
-        digest: The result of `digest_of` for all files.
-    """
-
-    owner: pulumi.Input[str]
-    namespace: pulumi.Input[str]
-    labels: Mapping[str, str]
-    family: str
-    config_map: pulumi.Input[str]
-    texts: pulumi.Input[Mapping[str, str]]
-    bundle: pulumi.Input[str | None]
-    digest: pulumi.Input[str]
 
 
 class PodCodeProvider(Provider):
@@ -92,14 +66,3 @@ def _has_drifted(outputs: Props, engine: Engine) -> bool:
     except ValkeyctlError as error:
         engine.warn(str(error))
         return bool(outputs.get("drifted"))
-
-
-class PodCode(dynamic.Resource, module="valkey", name="PodCode"):
-    """The code of the servers, the Sentinels or the Jobs: one ConfigMap for each version that is in use.
-
-    With a pulumi-kubernetes ConfigMap, Pulumi would delete the previous version while a Job or ReplicaSet still needs
-    it. It would also store several hundred kilobytes in the state twice, and compare them character by character.
-    """
-
-    def __init__(self, connection: Connection, args: PodCodeArgs, opts: pulumi.ResourceOptions) -> None:
-        super().__init__(PodCodeProvider(), args.family, connection.props() | vars(args), with_secret_outputs(opts))

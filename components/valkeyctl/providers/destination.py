@@ -5,7 +5,6 @@ from __future__ import annotations
 from valkeyctl.operations.inputs.props import instance_ref_of
 from valkeyctl.operations.steps.backup.upgrade import try_destination
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request
 
 
@@ -19,12 +18,3 @@ class BackupDestinationProvider(Provider):
         """Test the destination in a Job. Idempotent. Raises like `Backups.check_destination`."""
         try_destination(instance_ref_of(news), request.engine)
         return news
-
-
-class BackupDestination(InstanceResource, module="valkey", name="BackupDestination"):
-    """The proof that a Job can use the destination. It depends on the backup CronJob. Deleting it deletes no backup.
-
-    The input `settings` has the parts of the spec that decide whether a Job can. A change to them repeats the test.
-    """
-
-    provider_class = BackupDestinationProvider

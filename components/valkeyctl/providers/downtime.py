@@ -11,7 +11,6 @@ from valkeyctl.operations.apply.downtime import is_pending, stop_and_resume
 from valkeyctl.operations.inputs.change import Change, parse_preflight
 from valkeyctl.operations.inputs.props import is_unknown
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request
 
 
@@ -32,26 +31,3 @@ class DowntimeProvider(Provider):
         """Stop the Pods if they conflict with the inputs. Resumable. Raises like `stop_and_resume`."""
         stop_and_resume(Change.of({}, news, request.engine))
         return news
-
-
-class Downtime(InstanceResource, module="valkey", name="Downtime"):
-    """The pause within an update. It exists only with `allowDowntime`, and deleting it does nothing.
-
-    It depends on everything that can be written or tested while the old Pods serve, such as the certificate. The
-    ConfigMap with the settings and the StatefulSets depend on it. Each Pod has `timeout_s` seconds to stop.
-    """
-
-    provider_class = DowntimeProvider
-    shared_keys = (
-        "owner",
-        "architecture",
-        "shards",
-        "sentinels",
-        "tls",
-        "cluster_domain",
-        "credentials",
-        "persistent",
-        "settings",
-        "allow_downtime",
-        "timeout_s",
-    )

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
-
-import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
@@ -15,7 +11,7 @@ from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown
 from valkeyctl.operations.inputs.session import client_of
 from valkeyctl.operations.steps.namespaces import delete_namespace, ensure_namespace, removed_instances
-from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
+from valkeyctl.providers.base import Props, Provider, read_object
 from valkeyctl.providers.run import Request
 
 
@@ -106,51 +102,3 @@ def _removed_instances(props: Props) -> dict[str, str]:
         return removed_instances(client_of(props), ref.namespace, ref.owner, desired)
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return {}
-
-
-class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
-    """The Kubernetes namespace of one or more instances.
-
-    A missing namespace is created with an owner annotation and the `restricted` Pod Security Standard. An existing one
-    is used unchanged. Deleting the resource deletes the namespace only if this stack created it, and it contains no
-    retained PVC and no object of another owner.
-
-    Attributes:
-        namespace: Name of the namespace. Pass it to a component to make the component depend on this resource.
-    """
-
-    namespace: pulumi.Output[str]
-
-    def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        namespace: pulumi.Input[str],
-        owner: pulumi.Input[str],
-        instances: Sequence[str] | None = None,
-        sentinel_owners: Mapping[str, str] | None = None,
-        metadata: Mapping[str, pulumi.Input[Mapping[str, str]]] | None = None,
-        opts: pulumi.ResourceOptions | None = None,
-    ) -> None:
-        """Declare the namespace.
-
-        Args:
-            name: Pulumi resource name.
-            connection: Connection to the Kubernetes cluster.
-            namespace: Name of the namespace.
-            owner: Identifier of the stack, for the owner annotation.
-            instances: Names of all instances that the stack declares. A preview warns about the data of any other
-                instance that the stack has in the namespace. None disables the warning.
-            sentinel_owners: Map from each instance that references Sentinels outside `instances` to their owner's name.
-            metadata: `labels` and `annotations` to add to the namespace, if this stack created it.
-            opts: Pulumi resource options.
-        """
-        props: dict[str, Any] = {**connection.props(), "namespace": namespace, "owner": owner}
-        if instances is not None:
-            props["instances"] = list(instances)
-        if sentinel_owners:
-            props["sentinel_owners"] = dict(sentinel_owners)
-        if metadata:
-            props["added_metadata"] = dict(metadata)
-        super().__init__(NamespaceProvider(), name, props, with_secret_outputs(opts))

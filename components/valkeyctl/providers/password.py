@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
-import pulumi
 from pulumi import dynamic
 
-from valkeyctl.dataplane.auth.acl import DEFAULT, EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
+from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, SENTINEL_SET_USERS
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.objects import owner_of, path_of
-from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
+from valkeyctl.kube.labels import INSTANCE_LABEL, ROTATED_ANNOTATION
 from valkeyctl.kube.secrets import check_secret_owner, ensure_passwords, has_key
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown, owners
 from valkeyctl.operations.inputs.session import client_of
 from valkeyctl.operations.steps.auth.rotation import PasswordRotation, is_rotation_due
-from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
+from valkeyctl.providers.base import Props, Provider, read_object
 from valkeyctl.providers.run import Request
 
 
@@ -93,31 +90,6 @@ def _generate_missing(olds: Props, news: Props) -> bool:
     )
 
 
-@dataclass(frozen=True)
-class SecretLocation:
-    """The Kubernetes cluster and namespace of a generated Secret, and the metadata that ties it to its instance."""
-
-    connection: Connection
-    namespace: pulumi.Input[str]
-    owner: str
-    labels: Mapping[str, str]
-
-    def props(self) -> Props:
-        """Return the fields as inputs of a dynamic resource."""
-        return {**self.connection.props(), "namespace": self.namespace, "owner": self.owner, "labels": self.labels}
-
-
-class Password(dynamic.Resource, module="valkey", name="Password"):
-    """A generated password, stored under the key `password` in the Secret `name`. An existing one is kept.
-
-    The password never enters Pulumi's state.
-    """
-
-    def __init__(self, name: str, location: SecretLocation, opts: pulumi.ResourceOptions) -> None:
-        props = {**location.props(), "secret_name": name, "keys": [PASSWORD_KEY]}
-        super().__init__(PasswordProvider(), name, props, with_secret_outputs(opts))
-
-
 class SystemPasswordsProvider(PasswordProvider):
     """The provider of SystemPasswords. Pulumi pickles it by reference, so its import path must not change."""
 
@@ -157,40 +129,3 @@ def _rotation_of(props: Props, engine: Engine) -> PasswordRotation:
         client_secret=props.get("client_secret") or None,
         engine=engine,
     )
-
-
-class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords"):
-    """The generated passwords of the system users of an instance or a Sentinel set, in the Secret `<target>-system`.
-
-    The passwords never enter Pulumi's state.
-    """
-
-    def __init__(
-        self,
-        name: str,
-        location: SecretLocation,
-        *,
-        target: str,
-        sentinels: bool,
-        client_secret: str | None,
-        rotate: pulumi.Input[str | None],
-        opts: pulumi.ResourceOptions,
-    ) -> None:
-        """Declare the Secret.
-
-        Args:
-            target: Name of the instance, or of the Sentinel set's StatefulSet.
-            sentinels: Whether `target` is a Sentinel set.
-            client_secret: Name of the `Password` Secret to rotate as well. This resource must depend on it.
-            rotate: A token. Each new value causes one rotation.
-        """
-        props: dict[str, Any] = {
-            **location.props(),
-            "secret_name": system_secret_name(target),
-            "keys": [*SENTINEL_SET_USERS, EXPORTER] if sentinels else list(INSTANCE_USERS),
-            "target": target,
-            "sentinels": sentinels,
-            "client_secret": client_secret,
-            "rotate": rotate,
-        }
-        super().__init__(SystemPasswordsProvider(), name, props, with_secret_outputs(opts))

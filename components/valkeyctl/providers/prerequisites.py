@@ -5,7 +5,6 @@ from __future__ import annotations
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, instance_ref_of
 from valkeyctl.operations.steps.teardown import wait_for_pods_to_stop
 from valkeyctl.providers.base import Props, Provider
-from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.run import Request
 
 
@@ -18,17 +17,3 @@ class PrerequisiteGuardProvider(Provider):
     def on_delete(self, props: Props, request: Request) -> None:
         """Wait for the Pods of a destroyed instance to stop, as long as they make progress. Idempotent."""
         wait_for_pods_to_stop(instance_ref_of(props), request.engine)
-
-
-class PrerequisiteGuard(InstanceResource, module="valkey", name="PrerequisiteGuard"):
-    """A deletion guard for the ConfigMaps, Secrets, Services, NetworkPolicy and RBAC objects of an instance.
-
-    The guard depends on those objects, and the workloads depend on the guard. That has two effects:
-
-    - A destroy deletes the objects only after the Pods. The preStop hook needs the agent's ServiceAccount and Role to
-      read that the instance is being destroyed.
-    - Pulumi's state grows linearly. With a Service for each member or a PodDisruptionBudget for each shard, direct
-      dependencies would make every workload list the objects of all shards.
-    """
-
-    provider_class = PrerequisiteGuardProvider

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from dataclasses import fields
 
-import pulumi
 from pulumi import dynamic
 
-from valkeyctl.operations.inputs.props import SentinelInputs, changed, is_unknown
+from valkeyctl.operations.inputs.props import SentinelInputs, changed, decode_props, is_unknown
 from valkeyctl.operations.steps.rollout.sentinels import preview_sentinel_rollout, roll_out_sentinels
-from valkeyctl.providers.base import Connection, Props, Provider, ResourceArgs, resource_props, with_secret_outputs
+from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.run import Request
-from valkeyctl.providers.templates import Workload, take_templates, templates_input
+from valkeyctl.providers.templates import take_templates
 
 #: Inputs whose change requires an update.
 DECLARED_KEYS = tuple(field.name for field in fields(SentinelInputs) if field.name != "added_metadata")
@@ -30,15 +29,15 @@ class SentinelMonitorProvider(Provider):
     def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change if an input changed or a Pod is outdated, and log the planned steps."""
         replaces = changed(olds, news, ("namespace", "set_name"))
-        if (
-            replaces
-            or is_unknown([news.get(key) for key in DECLARED_KEYS])
-            or request.run.has_downtime.get(news["owner"])
-        ):
+        if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
+            return dynamic.DiffResult(changes=True, replaces=replaces)
+        new = decode_props(SentinelInputs, news)
+        if request.run.has_downtime.get(new.owner):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         spec_changed = bool(changed(olds, news, DECLARED_KEYS))
         # `Preflight` previews a resume.
-        lines = [] if olds.get("paused") else preview_sentinel_rollout(news, request.run.templates.get(request.key))
+        was_paused = decode_props(SentinelInputs, olds).paused
+        lines = [] if was_paused else preview_sentinel_rollout(new, request.run.templates.get(request.key))
         for line in lines:
             request.engine.log_planned(line)
         return dynamic.DiffResult(changes=spec_changed or bool(lines), replaces=replaces)
@@ -49,18 +48,5 @@ class SentinelMonitorProvider(Provider):
         Outdated Pods are replaced one at a time, each while the others have a quorum for every monitored name. Raises
         BlockedError, DeadlineExceededError, ReconcileInterruptedError, SecretMissingError, or API errors.
         """
-        roll_out_sentinels(news, request.engine)
+        roll_out_sentinels(decode_props(SentinelInputs, news), request.engine)
         return news
-
-
-class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor"):
-    """The readiness and rolling update of a set of Sentinels. Each set has one, which depends on its StatefulSet.
-
-    The `PrimaryAssignment` of an instance that the set monitors depends on this resource.
-    """
-
-    def __init__(
-        self, name: str, connection: Connection, args: ResourceArgs, workload: Workload, opts: pulumi.ResourceOptions
-    ) -> None:
-        props = resource_props(connection, args, DECLARED_KEYS) | templates_input({name: workload})
-        super().__init__(SentinelMonitorProvider(), name, props, with_secret_outputs(opts))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.e2e.harness.program import CONTEXT, Stack, sources
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
-from valkeyctl.providers.base import DELETE_UNREACHABLE
+from valkeyctl.providers.resources.base import DELETE_UNREACHABLE
 
 KUBECONFIG = "~/.kube/team"
 

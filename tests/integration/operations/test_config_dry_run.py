@@ -29,6 +29,7 @@ from valkey_components.config.render import settings_input, start_input
 from valkey_components.config.versions import SETTINGS
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.settings import loadmodule_directive
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.steps.config.dry_run import ConfigRejectedError, DryRunResult
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -96,7 +97,9 @@ def test_newer_server_judges_what_the_catalog_lacks(
     monkeypatch.setitem(SETTINGS["9.1"], "log-format", "enum legacy")
     node, args = DryRunNode(fake, real_server("9.1", tmp_path)), ClusterArgs(version="9.2.2", config=config)
     with pytest.raises(ConfigRejectedError, match=refusal) if refusal else nullcontext():
-        PreflightProvider().create({**props(fake, "9.2", settings_input(args)["live"]), "start": start_input(args)})
+        PreflightProvider().create(
+            {**props(fake, "9.2", settings_input(args)["live"]), "start": encode(start_input(args))}
+        )
     assert any("configmaps" in path for path in fake.objects) is not bool(refusal), "a refusal precedes all writes"
     assert len(node.jobs) == 1
 

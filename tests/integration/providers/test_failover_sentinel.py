@@ -30,6 +30,7 @@ from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import REVISION_ANNOTATION
+from valkeyctl.operations.inputs.props import SentinelInputs, decode_props
 from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.operations.steps.rollout.sentinels import sentinel_set_of
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
@@ -296,7 +297,7 @@ def test_sentinel_set_diff_reports_template_label_and_password_changes(
         env.group.execute(member, "ACL", "SETUSER", "_operator", "on", ">manages", "+acl|list")
     env.fake.put("/api/v1/namespaces/valkey/secrets/sessions-system", secret_object({"_operator": "manages"}))
     env.group.execute(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
-    with sentinel_set_of(current).connect() as connections:
+    with sentinel_set_of(decode_props(SentinelInputs, current)).connect() as connections:
         assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]
 
 

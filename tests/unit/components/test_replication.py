@@ -19,6 +19,7 @@ from valkey_components import (
     create_instances,
 )
 from valkey_components.args.networking import Networking
+from valkeyctl.operations.inputs.props import SwitchoverSpec, parse_inputs
 
 
 def environment(stack: Program, container: str, kind: str = "initContainers") -> dict[str, str]:
@@ -76,10 +77,10 @@ def test_primary_assignment_receives_spec_and_sentinel_settings() -> None:
     assert all(re.fullmatch("[0-9a-f]{40}", one) for one in sentinel["ids"].values())
 
 
-@pytest.mark.parametrize(("switchover", "to"), [({"to": 1, "token": "today"}, "1"), ({"token": "today"}, "any")])
-def test_switchover_target_is_passed_as_string(switchover: dict[str, Any], to: str) -> None:
+@pytest.mark.parametrize(("switchover", "to"), [({"to": 1, "token": "today"}, 1), ({"token": "today"}, None)])
+def test_switchover_target_is_passed_as_string(switchover: dict[str, Any], to: int | None) -> None:
     inputs = declare("replica", switchover=Switchover(**switchover))["PrimaryAssignment sessions"].inputs
-    assert inputs["switchover"] == {"to": to, "token": "today"}
+    assert parse_inputs(inputs).switchover == SwitchoverSpec(to, "today")
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,8 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import ONLY_COPY_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
-from valkeyctl.operations.observe.pending import PendingWrites, PlannedTemplate, template_digest
+from valkeyctl.operations.inputs.templates import PlannedTemplate, template_digest
+from valkeyctl.operations.observe.pending import PendingWrites
 
 
 def test_digest_is_the_same_in_the_format_of_the_sdk(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,17 +23,18 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.labels import REVISION_ANNOTATION, WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.resize import ResizePhase, announce_memory_limits, resize_status
-from valkeyctl.kube.pods.size import in_whole_bytes, server_container, server_status
+from valkeyctl.kube.pods.size import in_whole_bytes, server_container, server_status, size_of
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, VolumeChange, read_pod_states
 from valkeyctl.kube.pods.volumes import claims_path
 from valkeyctl.operations.apply.fallback import check_fallback, was_foreseen
 from valkeyctl.operations.check.immutable import refuse_unsafe
-from valkeyctl.operations.inputs.change import Change, PodTemplate, parse_preflight
+from valkeyctl.operations.inputs.change import Change, parse_preflight
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
+from valkeyctl.operations.inputs.templates import PlannedTemplate
 from valkeyctl.operations.observe import surge
 from valkeyctl.operations.observe.instance import observe_pods
 from valkeyctl.operations.observe.limits import read_limits
-from valkeyctl.operations.observe.pending import PendingWrites, PlannedTemplate
+from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.observe.resize import ResizePlan, in_rounds, plan_resize
 from valkeyctl.operations.observe.servers import ServerMemory
 from valkeyctl.operations.plan.update import plan_update
@@ -338,7 +339,7 @@ def test_only_copy_needs_consent_only_if_it_cannot_be_resized(world: World) -> N
     template = with_memory_limit({}, spec=512 * MIB, actual="512Mi")
     location = {"namespace": "valkey", "instance": "sessions", "kubeconfig": world.fake.kubeconfig}
     old = parse_preflight({**location, "replicas": 0, "workload_revision": world.revision})
-    new = replace(old, workload_revision="base+512", pod_templates=(PodTemplate("sessions-s0", "", template),))
+    new = replace(old, workload_revision="base+512", size=size_of(server_container(template)))
     change = Change(old, new, Mock(), is_new=False, is_in_state=True)
     refuse_unsafe(replace(change), None)
     world.fake.fault = lambda _, path: 403 if "/resize" in path else None

@@ -15,7 +15,8 @@ def inputs(fake: FakeApi, shards: int = 2, *, sentinels: int = 0, **more: Any) -
     sentinel_inputs = (
         {"name": "valkey.sessions", "set": SENTINELS, "replicas": sentinels, "quorum": 2} if sentinels else None
     )
-    return props(fake, **{"objects": objects, "replicas": 1.0, "sentinels": sentinel_inputs, **more})
+    topology = {"architecture": "failover", "sentinels": sentinel_inputs} if sentinels else {}
+    return props(fake, **{"objects": objects, "replicas": 1.0, **topology, **more})
 
 
 def refusals(olds: dict[str, Any], news: dict[str, Any]) -> str:

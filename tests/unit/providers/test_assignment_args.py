@@ -6,18 +6,19 @@ from valkey_components import ClusterArgs, FailoverArgs
 from valkey_components.cluster import ClusterServers
 from valkey_components.failover import FailoverServers
 from valkey_components.inputs import Inputs
+from valkeyctl.operations.inputs.instance import InstanceInputs
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, input_keys
-from valkeyctl.providers.base import Connection, resource_props
+from valkeyctl.providers.resources.base import args_of
 
 
-def test_every_argument_is_decoded_and_every_input_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_input_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("valkey_components.servers.owner_of", str)
     cluster = ClusterServers("a", Inputs("a", ClusterArgs, None), shards=3)
     failover = FailoverServers("b", Inputs("b", FailoverArgs, None))
     from_connection = {*CONNECTION_KEYS, "added_metadata"}
-    assert {*cluster.assignment_args(), *failover.assignment_args()} == set(input_keys()) - from_connection
+    assert {*cluster.resource_args(), *failover.resource_args()} >= set(input_keys()) - from_connection
 
 
 def test_input_without_a_field_is_rejected() -> None:
-    with pytest.raises(TypeError, match="replicaCount"):
-        resource_props(Connection(), {"replicaCount": 1}, input_keys())
+    with pytest.raises(KeyError, match="replicaCount"):
+        args_of(InstanceInputs)(replicaCount=1)  # pyright: ignore[reportCallIssue]

@@ -31,8 +31,12 @@ PROVIDERS = {
     "pulumi-python:dynamic/valkey:Downtime": "valkeyctl.providers.downtime.DowntimeProvider",
     "pulumi-python:dynamic/valkey:UpgradeBackup": "valkeyctl.providers.upgrade_backup.UpgradeBackupProvider",
 }
-#: Base classes, which are never stored in state.
-BASE_CLASSES = {"valkeyctl.providers.base.Provider", "valkeyctl.providers.assignment.AssignmentProvider"}
+#: Base classes and the placeholder, which are never stored in state.
+BASE_CLASSES = {
+    "valkeyctl.providers.base.Provider",
+    "valkeyctl.providers.assignment.AssignmentProvider",
+    "valkeyctl.providers.resources.base.ProviderReference",
+}
 
 
 def subclass_paths(base: type) -> set[str]:

@@ -33,8 +33,8 @@ from valkeyctl.kube.labels import (
     job_selector,
     system_secret_name,
 )
+from valkeyctl.operations.inputs.buckets import bucket_access
 from valkeyctl.operations.inputs.props import NAMESPACE_REFERENCE, BucketAccess
-from valkeyctl.operations.steps.backup.buckets import bucket_access
 
 from ...args.backup import Backup, Destination, JobSettings, Pvc
 from ...args.pod import PodCustomization, inherited_value

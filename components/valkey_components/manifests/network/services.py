@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
+from valkeyctl.operations.inputs.props import ExternalAccess
 
 from ...args.access import LOAD_BALANCER, SERVICE_PLACEHOLDER, Access
 from ..metadata import NO_WAIT, member_selector, selector
@@ -87,14 +88,14 @@ def pod_service_spec(
     return {**exposed_spec(access, suffix, port), "selector": dict(selector), "publish_not_ready_addresses": True}
 
 
-def access_input(access: Access, services: Sequence[str]) -> dict[str, Any] | None:
-    """Return the `access` input of the dynamic resources (see `ExternalAccess`), or None if nothing is exposed."""
+def access_input(access: Access, services: Sequence[str]) -> ExternalAccess | None:
+    """Return the `access` input of the dynamic resources, or None if nothing is exposed."""
     if not access.is_external:
         return None
-    return {
-        "type": access.type,
-        "services": list(services),
-        "ports": dict(access.ports),
-        "domain": access.domain,
-        "allocate": access.type != LOAD_BALANCER or access.allocate_load_balancer_node_ports,
-    }
+    return ExternalAccess(
+        type=access.type,
+        services=tuple(services),
+        ports=dict(access.ports),
+        domain=access.domain or "",
+        allocate=access.type != LOAD_BALANCER or access.allocate_load_balancer_node_ports,
+    )

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import TLS_VOLUME, service_host
+from valkeyctl.operations.inputs.instance import TlsInputs
 
 from ...args.networking import ClientAuth, Networking
 
@@ -82,39 +83,39 @@ def server_directives(port: int, *, cluster: bool) -> dict[str, str]:
     }
 
 
-def preflight_input(networking: Networking, owner: str, names: CertificateNames) -> dict[str, Any] | None:
+def preflight_input(networking: Networking, owner: str, names: CertificateNames) -> TlsInputs | None:
     """Return the `tls` input of `Preflight` for the instance or set of Sentinels `owner`. None without TLS."""
     if networking.tls is None:
         return None
     certificate = networking.tls.certificate
-    return {
-        "secretName": networking.tls.secret_of(owner),
-        "issuerRef": certificate.issuer_ref.model_dump() if certificate.issuer_ref else None,
-        "clusterDomain": networking.cluster_domain,
-        "members": list(names.members),
-        "services": list(names.services),
-        "external": [*names.external, *(certificate.dns_names or ())],
-    }
+    return TlsInputs(
+        secret_name=networking.tls.secret_of(owner),
+        issuer=certificate.issuer_ref.model_dump() if certificate.issuer_ref else None,
+        cluster_domain=networking.cluster_domain,
+        members=tuple(names.members),
+        services=tuple(names.services),
+        external=(*names.external, *(certificate.dns_names or ())),
+    )
 
 
 #: The upper bound of a common name in RFC 5280.
 _MAX_COMMON_NAME = 64
 
 
-def certificate_spec(tls: Mapping[str, Any], namespace: str, metadata: Mapping[str, Any]) -> dict[str, Any]:
+def certificate_spec(tls: TlsInputs, namespace: str, metadata: Mapping[str, Any]) -> dict[str, Any]:
     """Return the spec of a cert-manager Certificate for the result of `preflight_input`. Its Secret gets `metadata`.
 
     Wildcards cover the Pods, so that scaling needs no new certificate.
     """
-    services = [*tls["services"], *(f"*.{name.partition('.')[2]}" for name in tls["members"])]
-    hosts = [service_host(name, namespace, domain) for domain in (None, tls["clusterDomain"]) for name in services]
+    services = [*tls.services, *(f"*.{name.partition('.')[2]}" for name in tls.members)]
+    hosts = [service_host(name, namespace, domain) for domain in (None, tls.cluster_domain) for name in services]
     return {
-        "secretName": tls["secretName"],
+        "secretName": tls.secret_name,
         "secretTemplate": metadata,
-        "issuerRef": tls["issuerRef"],
+        "issuerRef": tls.issuer,
         # Some issuers, such as Vault, require a common name by default.
         **({"commonName": hosts[0]} if len(hosts[0]) <= _MAX_COMMON_NAME else {}),
-        "dnsNames": list(dict.fromkeys([*hosts, *tls["external"]])),
+        "dnsNames": list(dict.fromkeys([*hosts, *tls.external])),
         # Members and Sentinels present the same certificate as clients of each other.
         "usages": ["digital signature", "key encipherment", "server auth", "client auth"],
         "privateKey": {"rotationPolicy": "Always"},

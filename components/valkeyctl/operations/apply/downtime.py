@@ -48,10 +48,10 @@ def stop_and_resume(change: Change) -> None:
         require_downtime(change, pods, conflict)
         read_credentials(api, new.namespace, new.credentials, instance=new.instance)
         directives = paused_directives(
-            cluster=not new.is_replication_group, uses_aof=new.settings.get("appendonly") == "yes"
+            cluster=not new.is_replication_group, uses_aof=new.live_settings.get("appendonly") == "yes"
         )
         credentials = pods.credentials(new.credentials)
-        pause(replace(new, settings={**new.settings, **directives}, credentials=credentials), engine)
+        pause(replace(new, settings={"live": {**new.live_settings, **directives}}, credentials=credentials), engine)
         _stop_pods(new, discovery, engine)
         engine.info(f"stopped all Pods to {conflict.change}")
     if conflict or not running_pods(discovery):
@@ -63,14 +63,14 @@ def stop_and_resume(change: Change) -> None:
 def _stop_pods(new: PreflightInputs, discovery: MemberDiscovery, engine: Engine) -> None:
     """Scale the StatefulSets to zero, and wait for the servers. The Sentinels stop meanwhile."""
     api = discovery.api
-    sentinels = new.sentinels
+    sentinels = new.sentinel_config
     own_set = sentinels.set_name if sentinels and sentinels.own else None
     with hold_update_lease(api, new, engine) as lease:
         monitors = SentinelDiscovery(api, new.namespace, own_set).workloads() if own_set else ()
         for workload in (*monitors, *discovery.workloads()):
             scale(api, new.namespace, workload, 0)
         deadline = Deadline.after(new.timeout_s)
-        await_pods_gone(new.instance, discovery, new.shards or 1, deadline, PulumiOperation(engine, lease))
+        await_pods_gone(new.instance, discovery, new.shards, deadline, PulumiOperation(engine, lease))
 
 
 def _prepare_start(new: PreflightInputs, api: Api) -> None:
@@ -88,7 +88,7 @@ def _prepare_start(new: PreflightInputs, api: Api) -> None:
 def _with_connection(state: DesiredState, new: PreflightInputs) -> DesiredState:
     """Return `state` with the certificate Secrets and host names of `new`."""
     state = replace(state, credentials=new.credentials, cluster_domain=new.cluster_domain)
-    sentinels = new.sentinels
+    sentinels = new.sentinel_config
     if state.replication is None or sentinels is None or not sentinels.is_same_set(state.sentinel_config):
         return state
     return replace(state, replication=replace(state.replication, sentinel=sentinels))

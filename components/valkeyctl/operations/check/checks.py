@@ -112,7 +112,7 @@ def refuse_unsafe_changes(change: Change) -> None:
     refuse_unsafe(change, status, runs=bool(change.running))
     last_status = status or _retained_status(new)
     refuse_without_last_primaries(new, last_status.primaries)
-    if new.shards is not None and change.is_new and status is None:
+    if new.cluster is not None and change.is_new and status is None:
         refuse_fewer_shards(new.shards, last_status.layout)
 
 
@@ -169,7 +169,7 @@ def refuse_downgrade(change: Change) -> None:
     servers: Collection[ObservedServer] = ()
     with suppress(ValkeyctlError):
         cluster = find_instance(new)
-        servers = cluster.servers(new.shards) if cluster else ()
+        servers = cluster.servers(new.cluster_shards) if cluster else ()
     if servers:
         # The volume of a temporary replica is discarded.
         are_temporary = bool(status and status.desired and status.desired.has_temporary_replica)
@@ -287,4 +287,4 @@ def _is_declared(orphan: Orphan, new: PreflightInputs) -> bool:
         return False
     if shard_of(orphan.workload, new.instance) is not None:
         return orphan.ordinal <= new.replicas
-    return new.sentinels is None or orphan.ordinal < new.sentinels.replicas
+    return new.sentinel_config is None or orphan.ordinal < new.sentinel_config.replicas

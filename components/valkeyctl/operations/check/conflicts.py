@@ -74,7 +74,7 @@ def read_existing_pods(new: PreflightInputs) -> ExistingPods:
     With `allow_downtime`, Pods that are about to run count too, and so do those that an unfinished pause is stopping.
     """
     api = new.api
-    sentinels = new.sentinels
+    sentinels = new.sentinel_config
     consent = new.allow_downtime
     published = read_published_state(api, new) if consent else None
 
@@ -207,7 +207,7 @@ def _obstacles(change: Change, pods: ExistingPods) -> Iterator[str]:
 
 def _shares_sentinels(new: PreflightInputs, published: DesiredState | None) -> bool:
     """Return whether the instance uses the Sentinels of another owner, or other instances use its own."""
-    desired = new.sentinels
+    desired = new.sentinel_config
     if any(config and not config.own for config in (desired, published and published.sentinel_config)):
         return True
     monitored = servers_using(new.api, new.namespace, desired.set_name) if desired else ()
@@ -224,7 +224,7 @@ def _fixed_changes(change: Change, published: DesiredState | None) -> Iterator[s
         if change.old.version != change.new.version:
             yield "version"
     before = published and published.sentinel_config
-    after = change.new.sentinels
+    after = change.new.sentinel_config
     if before and after and before.replicas != after.replicas:
         yield "sentinel.replicas"
 

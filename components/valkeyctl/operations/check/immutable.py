@@ -22,7 +22,7 @@ from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, 
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.check.surge import foreseen_plan
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
-from valkeyctl.operations.inputs.props import Props, is_unknown
+from valkeyctl.operations.inputs.props import Props, is_unknown, parse_inputs
 from valkeyctl.operations.inputs.session import api_server_of, read_published_state
 from valkeyctl.operations.steps.teardown import RETAINED_STATE_ANNOTATION
 
@@ -35,9 +35,10 @@ def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dic
 
     The inputs are returned unchanged while `shards` or `slots` is unknown.
     """
-    if is_unknown(news.get("shards")) or is_unknown(news.get("slots")):
+    new = parse_inputs(news)
+    if new.unknown & {"shards", "slots"}:
         return dict(news)
-    return {**news, "layout": _plan_layout(int(news["shards"]), news.get("slots"), current_layout(olds, live))}
+    return {**news, "layout": _plan_layout(new.shards, new.slots, current_layout(olds, live))}
 
 
 def _plan_layout(shards: int, slots: Mapping[str, str] | None, previous: Layout | None) -> Mapping[str, str]:
@@ -145,7 +146,7 @@ def refuse_primary_name_change(change: Change) -> None:
     Sentinel cannot rename a primary, and under two names it would run two independent failovers (ADR 0016).
     """
     new = change.new
-    after = new.sentinels
+    after = new.sentinel_config
     published = read_published_state(new.api, new) if after else None
     before = published.sentinel_config if published else None
     if before is None or after is None or before.set_name != after.set_name or before.name == after.name:
@@ -177,7 +178,7 @@ def _refuse_lost_copies(change: Change) -> None:
     before = old.workload_revision
     after = new.workload_revision
     # Persistence that this update enables does not count: a server may be replaced before it has written anything.
-    persisted = new.persistent and old.persistent is not False
+    persisted = new.persistent and old.persistent
     has_replica = new.replicas or new.may_add_replica
     replaces_pods = bool(before) and before != after
     if not replaces_pods or persisted or has_replica or new.allow_data_loss:
@@ -243,7 +244,7 @@ def _refuse_resize_around_pause(before: PreflightInputs, new: PreflightInputs, l
 
 def _refuse_enabling_aof(old: PreflightInputs, new: PreflightInputs) -> None:
     """Refuse to enable `appendonly` in the update that pauses. The servers would stop before they have an AOF."""
-    if (old.settings.get("appendonly"), new.settings.get("appendonly")) == ("no", "yes"):
+    if (old.live_settings.get("appendonly"), new.live_settings.get("appendonly")) == ("no", "yes"):
         raise ChangeRefusedError(
             "cannot enable `appendonly` in the update that pauses the instance",
             where="config.appendonly",
@@ -254,7 +255,8 @@ def _refuse_enabling_aof(old: PreflightInputs, new: PreflightInputs) -> None:
 
 def _refuse_discarding_aof(change: Change) -> None:
     """Refuse to disable persistence while paused: the data is only in the AOFs, and the servers would start empty."""
-    discards = change.old.settings.get("appendonly") == "yes" and change.new.persistent is False
+    is_ephemeral = not change.new.persistent and "persistent" not in change.new.unknown
+    discards = change.old.live_settings.get("appendonly") == "yes" and is_ephemeral
     if discards and change.new.allow_data_loss:
         change.engine.log_planned("accept DATA LOSS because `allowDataLoss` is set: every Pod resumes empty", warn=True)
     elif discards:
@@ -273,13 +275,13 @@ def _structural_changes(
     """Yield (config path, description) for each change of topology, shards, replicas, layout or minor version."""
     for key, previous, desired in (
         ("architecture", before.architecture, new.architecture),
-        ("shards", before.shards, new.shards),
+        ("shards", before.shards, new.cluster_shards),
         ("replicas", before.replicas, new.replicas),
     ):
         if None not in (previous, desired) and previous != desired:
             yield key, f"`{key}` from {previous} to {desired}"
     layout = current_layout({}, live)
-    if layout is not None and new.shards and _plan_layout(new.shards, new.slots, layout) != describe_layout(layout):
+    if layout is not None and new.cluster and _plan_layout(new.shards, new.slots, layout) != describe_layout(layout):
         yield "slots", "the slot layout"
     versions = minor_version_tuple(before.version), minor_version_tuple(new.version)
     if None not in versions and versions[0] != versions[1]:

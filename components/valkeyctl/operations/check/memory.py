@@ -82,7 +82,7 @@ def check_lower_memory(change: Change) -> None:
         refuse_lower_default(old, new, measured)
         if old.maxmemory:
             change.engine.log_planned(_LOWER_DEFAULT.format(old.maxmemory), warn=True)
-    adds_shards = (change.new.shards or 1) > measured.shards
+    adds_shards = change.new.shards > measured.shards
     if line := evaluate(new, measured.servers, measured.limits, adds_shards=adds_shards):
         change.engine.log_planned(line, warn=True)
     elif measured.problem and not change.is_new:
@@ -142,8 +142,8 @@ def _memory_spec(inputs: PreflightInputs) -> MemorySpec:
     blocker = "an instance that replicates a source evicts no keys" if inputs.source else ""
     return MemorySpec(
         limits_of(dict(inputs.pod_templates[0].template)).actual if inputs.pod_templates else None,
-        maxmemory_of(inputs.settings),
-        inputs.settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY,
+        maxmemory_of(inputs.live_settings),
+        inputs.live_settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY,
         "an update that pauses the instance evicts no keys" if inputs.paused else blocker,
     )
 

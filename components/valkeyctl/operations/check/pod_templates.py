@@ -22,7 +22,8 @@ from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import WorkloadKind, primary_service_name, replicas_service_name
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
 from valkeyctl.kube.pods.mutations import mutable_fields, with_mutations
-from valkeyctl.operations.inputs.change import Change, PodTemplate, PreflightInputs
+from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.instance import PodTemplate
 
 OPENSHIFT_API = "/apis/security.openshift.io"
 _CRON_JOB = "CronJob"

@@ -40,6 +40,6 @@ def _shared_reads(new: PreflightInputs) -> list[Callable[[], object]]:
     reads: list[Callable[[], object]] = [new.discovery.pods, partial(read_published_state, new.api, new)]
     if new.claims:
         reads.append(new.discovery.terminating_claims)
-    if new.sentinels is not None:
-        reads.append(SentinelDiscovery(new.api, new.namespace, new.sentinels.set_name).pods)
+    if new.sentinel_config is not None:
+        reads.append(SentinelDiscovery(new.api, new.namespace, new.sentinel_config.set_name).pods)
     return reads

@@ -22,8 +22,8 @@ def refuse_growth_beyond_quota(change: Change) -> None:
     if new.paused or not new.pod_templates:
         return
     surge = required_surge(change)
-    peak = Shape(surge).of(new.desired)
-    adds_pods = len(peak.members) > (old.shards or 1) * (1 + old.replicas)
+    peak = Shape(surge).of(new)
+    adds_pods = len(peak.members) > old.shards * (1 + old.replicas)
     replaces_volumes = bool(replaced_claims(change))
     may_grow = adds_pods or replaces_volumes or old.workload_revision != new.workload_revision
     if not may_grow or not (pods := new.discovery.pods()):

@@ -23,16 +23,15 @@ from valkeyctl.operations.steps.rollout.surge import NoRoomError, refuse_retaine
 def foreseen_plan(change: Change) -> UpdatePlan:
     """Return the plan of the update, without its slot migration. All steps of one call get the same result."""
     new = change.new
-    desired = new.desired
     status = new.read_status()
     pods = observe_pods(
-        desired,
+        new,
         new.discovery,
         PendingWrites(new.workload_revision, claims=replaced_claims(change)),
         surge=read_surge(new.api, new, new.replicas, status),
         formed=status is not None and status.formed,
     )
-    return plan_update(desired, pods.state)
+    return plan_update(new, pods.state)
 
 
 def required_surge(change: Change) -> int:

@@ -18,8 +18,9 @@ from valkeyctl.kube.api.errors import KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CERT_MANAGER_API, service_host
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates
-from valkeyctl.operations.inputs.change import Change, PreflightInputs, TlsInputs
+from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.instance import TlsInputs
 
 CONFIG_PATH = "networking.tls.certificate"
 _ISSUER_PATH = f"{CONFIG_PATH}.issuerRef"

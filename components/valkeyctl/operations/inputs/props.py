@@ -9,8 +9,9 @@ from typing import Any, TypeVar
 
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, ExternalAddress, Migration
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.api.objects import AddedMetadata
-from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
+from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, primary_service_name, replicas_service_name, service_host
 from valkeyctl.kube.pods.size import Size
 from valkeyctl.kube.records.desired_state import (
     COMPUTED,
@@ -23,10 +24,11 @@ from valkeyctl.kube.records.desired_state import (
     SourceConfig,
 )
 from valkeyctl.kube.records.serialization import decode, json_key
-from valkeyctl.kube.records.storage import Storage
+from valkeyctl.kube.records.storage import NO_STORAGE, Storage
 
 Props = Mapping[str, Any]
 RecordT = TypeVar("RecordT", bound="InstanceRef")
+InputsT = TypeVar("InputsT", bound="AssignmentInputs")
 
 #: How long a write is retried while the API server does not respond.
 WRITE_RETRY_S = 10.0
@@ -107,7 +109,8 @@ def decode_props(kind: type[RecordT], props: Props, **converted: Any) -> RecordT
     shape in Pulumi's state.
     """
     known = known_props(props)
-    return replace(decode(kind, known | vars(instance_ref_of(known)) | dict.fromkeys(converted)), **converted)
+    location = vars(instance_ref_of(known)) | {"port": known.get("port")}  # The default port depends on the record.
+    return replace(decode(kind, known | location | dict.fromkeys(converted)), **converted)
 
 
 class ExtraCopyMode(Enum):
@@ -217,10 +220,13 @@ class BootstrapSpec:
 
 
 @dataclass(frozen=True, kw_only=True)
-class InstanceInputs(InstanceRef):
-    """The inputs that both `Preflight` and the assignment receive, and that the agents do not.
+class AssignmentInputs(DesiredState, InstanceRef):
+    """The desired state, with the inputs that only `pulumi up` uses. The fields added here are never published.
+
+    Each field is an input of the dynamic resource, and so is each field of the two sections. See `input_keys`.
 
     Attributes:
+        unknown: The names of the properties that are unknown in this preview. Their fields have the defaults.
         timeout_s: The seconds for which an update of the instance may make no progress (ADR 0003). Pulumi's
             custom timeouts do not reach a dynamic provider.
         allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
@@ -231,25 +237,6 @@ class InstanceInputs(InstanceRef):
         extra_copy: Whether a rollout adds a third member to a shard whose data is only in memory.
         version: The Valkey version according to the image, or "" if it is unknown.
         access: The Services for outside clients, from which an update reads `external`.
-    """
-
-    timeout_s: float = 600.0
-    allow_data_loss: bool = False
-    users: tuple[UserSpec, ...] = ()
-    workload_revision: str = ""
-    may_add_replica: bool = False
-    extra_copy: ExtraCopyMode = ExtraCopyMode.DISABLED
-    version: str = ""
-    access: ExternalAccess | None = None
-
-
-@dataclass(frozen=True, kw_only=True)
-class AssignmentInputs(DesiredState, InstanceInputs):
-    """The desired state, with the inputs that only `pulumi up` uses. The fields added here are never published.
-
-    Each field is an input of the dynamic resource, and so is each field of the two sections. See `input_keys`.
-
-    Attributes:
         settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
         memory_limit: The memory limit of a server in bytes, or None.
         size: The CPU and memory of a server, under `requests` and `limits`.
@@ -274,7 +261,17 @@ class AssignmentInputs(DesiredState, InstanceInputs):
         maxmemory_raised: Whether `maxmemory` has been raised since the cluster was last Ready.
     """
 
+    unknown: frozenset[str] = field(default=frozenset(), metadata=COMPUTED)
     namespace: str = ""
+    replicas: int = 0
+    timeout_s: float = 600.0
+    allow_data_loss: bool = False
+    users: tuple[UserSpec, ...] = ()
+    workload_revision: str = ""
+    may_add_replica: bool = False
+    extra_copy: ExtraCopyMode = ExtraCopyMode.DISABLED
+    version: str = ""
+    access: ExternalAccess | None = None
     settings: Mapping[str, Mapping[str, str]] | None = None
     memory_limit: int | None = None
     size: Size = field(default_factory=dict[str, Mapping[str, str]])
@@ -304,6 +301,21 @@ class AssignmentInputs(DesiredState, InstanceInputs):
         return instance_ref_of(vars(self))
 
     @property
+    def cluster_shards(self) -> int | None:
+        """The number of shards, or None unless this is a cluster."""
+        return None if self.cluster is None else self.shards
+
+    @property
+    def slots(self) -> Mapping[str, str] | None:
+        """The layout that the user wrote, if any. See `ClusterSection`."""
+        return None if self.cluster is None else self.cluster.slots
+
+    @property
+    def storage(self) -> Storage:
+        """`volumes`, or no volumes if the property is missing."""
+        return self.volumes or NO_STORAGE
+
+    @property
     def live_settings(self) -> Mapping[str, str]:
         """The directives that every running server must have, in the form that `CONFIG GET` returns."""
         return (self.settings or {}).get("live") or {}
@@ -330,8 +342,10 @@ class SentinelInputs(InstanceRef):
         paused: Whether the set is scaled to zero, in which case nothing is awaited.
     """
 
+    instance: str = ""
     set_name: str
     replicas: int
+    port: int = SENTINEL_PORT
     timeout_s: float = 600.0
     workload_revision: str = ""
     paused: bool = False
@@ -344,21 +358,29 @@ def input_keys() -> tuple[str, ...]:
     return tuple(json_key(field) for record in records for field in fields(record) if field.metadata != COMPUTED)
 
 
+def decode_inputs(kind: type[InputsT], props: Props, **converted: Any) -> InputsT:
+    """Decode an instance's properties like `decode_props`, and fill the section of its topology. Raises DecodeError."""
+    known = _normalize(known_props(props))
+    architecture = known.get("architecture", CLUSTER)
+    # The properties are flat, so each section reads its fields from the same map.
+    section: Props = {}
+    if architecture in (REPLICA, FAILOVER):
+        sentinel = {"namespace": known.get("namespace"), **known["sentinel"]} if known.get("sentinel") else None
+        section = {"replication": {**known, "sentinel": sentinel}}
+    elif architecture == CLUSTER and known.keys() & {"shards", "layout"}:  # A new resource has no old properties.
+        section = {"cluster": {"layout": {}, **known}}
+    unknown = frozenset(key for key, value in props.items() if is_unknown(value))
+    return decode_props(kind, known | section, unknown=unknown, switchover=_parse_switchover(known), **converted)
+
+
 def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
-    """Parse properties that are fully known and have passed `check`, which fills in a cluster's `layout`.
+    """Parse the properties of an assignment. A cluster has its `layout` only after `check`.
 
     `olds` are the resource's previous outputs. Raises DecodeError if a property has the wrong type.
     """
-    inputs = _normalize({key: props.get(key) for key in (*input_keys(), "layout") if key != "switchover"})
-    namespace = instance_ref_of(props).namespace
-    olds = olds or {}
-    # The properties are flat, so each section reads its fields from the same map.
-    if inputs.get("architecture", CLUSTER) == CLUSTER:
-        section = {"cluster": inputs}
-    else:
-        sentinel = {"namespace": namespace, **inputs["sentinel"]} if inputs.get("sentinel") else None
-        section = {"replication": {**inputs, "sentinel": sentinel}}
-    decoded = decode_props(AssignmentInputs, {**inputs, **section})
+    decoded = decode_inputs(AssignmentInputs, {key: props.get(key) for key in (*input_keys(), "layout")})
+    namespace = decoded.namespace
+    olds = known_props(olds or {})
     previous_bootstrap: Props = olds.get("bootstrap") or {}
     previous_switchover = None if olds.get("paused") else _parse_switchover(olds)
     return replace(
@@ -366,16 +388,15 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
         bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(namespace),
         backup_location=decoded.backup_location.replace(NAMESPACE_REFERENCE, namespace),
         previous_origin=previous_bootstrap.get("origin", "").replace(NAMESPACE_REFERENCE, namespace),
-        switchover=_parse_switchover(props),
         previous_switchover=previous_switchover.token if previous_switchover else "",
         bootstrapped=str(olds.get("bootstrapped") or ""),
         restore_tokens=tuple(olds.get("restore_tokens") or ()),
-        previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace),
+        previous_sentinel_config=_parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace),
         previous_source=decode(SourceConfig, olds["source"]) if olds.get("source") else None,
     )
 
 
-def parse_sentinel_config(sentinel: Props | None, namespace: str) -> SentinelConfig | None:
+def _parse_sentinel_config(sentinel: Props | None, namespace: str) -> SentinelConfig | None:
     """Parse a `sentinel` property, or return None if it is empty. `namespace` is the default for the Sentinels."""
     return decode(SentinelConfig, {"namespace": namespace, **_normalize(sentinel)}) if sentinel else None
 

@@ -28,8 +28,8 @@ from valkeyctl.kube.pods.size import (
 )
 from valkeyctl.kube.pods.state import NODE_LOST, PodState
 from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
+from valkeyctl.operations.inputs.templates import template_digest
 from valkeyctl.operations.observe.limits import format_limit, is_lower, limits_of
-from valkeyctl.operations.observe.pending import template_digest
 from valkeyctl.operations.observe.servers import ServerMemory
 from valkeyctl.operations.plan.rollout_model import Pods
 

@@ -11,8 +11,8 @@ from valkeyctl.dataplane.cluster.slots.layout import describe_layout
 from valkeyctl.operations.check.immutable import current_layout, planned_inputs
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import (
+    AssignmentInputs,
     Props,
-    is_unknown,
     parse_inputs,
 )
 from valkeyctl.operations.report.state import find_status
@@ -34,7 +34,7 @@ def with_planned_layout(olds: Props, news: Props) -> dict[str, Any]:
     status = None if previous.get("layout") else find_status(news)
     inputs = planned_inputs(previous, news, status)
     is_new_cluster = current_layout(previous, status) is None
-    if is_new_cluster and (was_provisional or _may_take_layout_of_backup(news)):
+    if is_new_cluster and (was_provisional or _may_take_layout_of_backup(parse_inputs(news))):
         inputs[_LAYOUT_FROM_BACKUP] = True
     return inputs
 
@@ -49,8 +49,9 @@ def with_final_layout(olds: Props, news: dict[str, Any], engine: Engine) -> dict
     if olds.get(PLANNED_LAYOUT):
         # `check` found no status. The layout that the cluster took is also in its outputs.
         return planned_inputs(as_planned(olds), news, None)
-    if _may_take_layout_of_backup(news) and not news.get("paused"):
-        return {**news, "layout": describe_layout(layout_of_backup(parse_inputs(news), engine))}
+    new = parse_inputs(news)
+    if _may_take_layout_of_backup(new) and not new.paused:
+        return {**news, "layout": describe_layout(layout_of_backup(new, engine))}
     return news
 
 
@@ -59,7 +60,7 @@ def as_planned(props: Props) -> Props:
     return {**props, "layout": props.get(PLANNED_LAYOUT) or props.get("layout")}
 
 
-def _may_take_layout_of_backup(props: Props) -> bool:
-    bootstrap = props.get("bootstrap")
-    from_backup = bootstrap and (is_unknown(bootstrap) or bootstrap.get("backup"))
-    return bool(from_backup) and not props.get("slots") and props.get("shards") != 1
+def _may_take_layout_of_backup(new: AssignmentInputs) -> bool:
+    from_backup = "bootstrap" in new.unknown or bool(new.bootstrap and new.bootstrap.backup)
+    has_slots = "slots" in new.unknown or bool(new.slots)
+    return from_backup and not has_slots and new.shards != 1

@@ -143,7 +143,7 @@ def _describe_version_change(old: PreflightInputs, new: PreflightInputs) -> str:
 
 def _describe_removed_shards(old: PreflightInputs, new: PreflightInputs) -> str:
     """Describe the shards to delete. The `SlotAssignment` previews the migration of their slots."""
-    if old.shards is None or new.shards is None or new.shards >= old.shards:
+    if old.cluster is None or new.cluster is None or new.shards >= old.shards:
         return ""
     leaving = join_names([f"s{shard}" for shard in range(new.shards, old.shards)])
     claims = "; `reclaimPolicy` decides whether their PVCs are kept" if new.storage.size else ""
@@ -152,7 +152,7 @@ def _describe_removed_shards(old: PreflightInputs, new: PreflightInputs) -> str:
 
 def _describe_added_replicas(old: PreflightInputs, new: PreflightInputs) -> str:
     """Describe the replicas added to existing shards. Added and removed shards are previewed with their slots."""
-    shards = range(min(old.shards or 1, new.shards or 1))
+    shards = range(min(old.shards, new.shards))
     added = [str(Member(shard, ordinal)) for ordinal in range(old.replicas + 1, new.replicas + 1) for shard in shards]
     if not added or new.paused:
         return ""

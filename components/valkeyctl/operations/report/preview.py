@@ -51,7 +51,7 @@ def warn_of_lost_data(olds: Props, news: Props, engine: Engine) -> None:
         engine.warn(status.empty_restart_warning)
     if status and status.lost_writes_warning:
         engine.warn(status.lost_writes_warning)
-    if status and status.shrunk_from and news.get("backup_location"):
+    if status and status.shrunk_from and parse_inputs(news).backup_location:
         engine.warn(
             f"the last backup is flagged SHRUNK, so a restore of `latest` is refused. Backup {status.shrunk_from[-1]} "
             "has the data before the drop. To restore or release it, see docs/how-to/back-up.md#when-a-backup-shrinks."
@@ -63,31 +63,35 @@ def log_changed_bootstrap(olds: Props, news: Props, engine: Engine) -> None:
 
     Raises a ValkeyctlError if it would replace data without consent.
     """
+    new = parse_inputs(news)
+    has_bootstrap = new.bootstrap is not None or "bootstrap" in new.unknown
     # Pulumi stores the inputs only after a successful update, which completes the bootstrap unless it pauses.
-    if not news.get("bootstrap") or not changed(olds, news, _BOOTSTRAP_KEYS):
+    if not has_bootstrap or not changed(olds, news, _BOOTSTRAP_KEYS):
         return
     if is_unknown(news):
         # An unknown `bootstrap` always counts as changed, although the instance may have completed it.
         pending = ", unless it is complete" if olds else ""
         engine.log_planned(f"run the bootstrap{pending}. Its origin can be checked only when all inputs are known")
         return
-    preview_bootstrap(parse_inputs(news), engine, is_changed=True)
+    preview_bootstrap(new, engine, is_changed=True)
 
 
-def log_unchanged_bootstrap(olds: Props, news: Props, engine: Engine) -> None:
+def log_unchanged_bootstrap(change: SpecChange, engine: Engine) -> None:
     """Preview a bootstrap that is still due. This is part of `diff`, because the outputs record the finished ones."""
-    if news.get("bootstrap") and not changed(olds, news, _BOOTSTRAP_KEYS):
-        preview_bootstrap(parse_inputs(news, olds), engine, is_changed=False)
+    if change.new.bootstrap and change.keys.isdisjoint(_BOOTSTRAP_KEYS):
+        preview_bootstrap(change.new, engine, is_changed=False)
 
 
 def log_source(olds: Props, news: Props, engine: Engine) -> None:
     """Preview what the source, or its removal, does to the data. This is part of `check`."""
-    if not (olds.get("source") or news.get("source")):
+    new = parse_inputs(news, olds)
+    has_source = new.source is not None or "source" in new.unknown
+    if not (new.previous_source or has_source):
         return
     if not is_unknown(news):
-        preview_source(parse_inputs(news, olds), engine)
+        preview_source(new, engine)
     elif changed(olds, news, ("source",)):
-        action = "replicate the source" if news.get("source") else "stop replicating the source, and accept writes"
+        action = "replicate the source" if has_source else "stop replicating the source, and accept writes"
         engine.log_planned(f"{action}. It can be checked only when all inputs are known")
 
 

@@ -91,16 +91,16 @@ def describe_pause(desired: PreflightInputs) -> str:
     """Return a preview line for a pause or resume, or "" if there is nothing to do or the API server is unreachable."""
     if desired.credentials_until_downtime:  # `check` has previewed both.
         return ""
-    sentinels = desired.sentinels
+    sentinels = desired.sentinel_config
     suffix = f" and their {sentinels.replicas} Sentinels" if sentinels is not None and sentinels.own else ""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
         if desired.paused:
-            pods = sum(shard_sizes(desired, desired.discovery, desired.shards))
+            pods = sum(shard_sizes(desired, desired.discovery, desired.cluster_shards))
             return f"stop {_describe_pods(pods)}{suffix}; the data stays on {_describe_volumes(pods)}" if pods else ""
         published = read_published_state(desired.api, desired)
         if published is not None and published.paused:
             pods = len(published.members)
-            if sum(shard_sizes(desired, desired.discovery, desired.shards)) == pods:
+            if sum(shard_sizes(desired, desired.discovery, desired.cluster_shards)) == pods:
                 return "cancel an unfinished pause: no Pod was stopped, and blocked writes resume"
             return f"start {_describe_pods(pods)}{suffix} with the data on {_describe_volumes(pods)}"
     return ""
@@ -143,7 +143,7 @@ def pause(desired: PreflightInputs, engine: Engine) -> None:
         lease = stack.enter_context(hold_update_lease(live.api, desired, engine))
         _publish_paused(live.api, desired, paused=True)
         try:
-            _quiesce(instance, synced, desired.settings, PulumiOperation(engine, lease, _PREPARING))
+            _quiesce(instance, synced, desired.live_settings, PulumiOperation(engine, lease, _PREPARING))
         except ValkeyctlError as error:
             # The agents revert the directives, because they differ from the ConfigMap.
             with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
@@ -321,7 +321,7 @@ def _connect(desired: PreflightInputs, stack: ExitStack) -> _ClusterPause | _Gro
     if cluster is None:
         return None
     # A shard that is already scaled to zero has no members to stop, and Pulumi deletes those beyond `shards`.
-    sizes = shard_sizes(desired, cluster.discovery, desired.shards)
+    sizes = shard_sizes(desired, cluster.discovery, desired.cluster_shards)
     members = frozenset(Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(size))
     return _ClusterPause(cluster, members)
 

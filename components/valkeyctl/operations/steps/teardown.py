@@ -29,7 +29,6 @@ from valkeyctl.kube.records.status import (
     mark_destroying,
     write_status,
 )
-from valkeyctl.kube.records.storage import storage_from
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import previous_sentinel_access_of
 from valkeyctl.operations.inputs.engine import Engine
@@ -37,9 +36,6 @@ from valkeyctl.operations.inputs.props import (
     WRITE_RETRY_S,
     AssignmentInputs,
     InstanceRef,
-    Props,
-    instance_ref_of,
-    parse_inputs,
 )
 from valkeyctl.operations.inputs.session import kube_client, read_published_state
 from valkeyctl.operations.observe.live_instance import recorded_sentinels
@@ -47,20 +43,19 @@ from valkeyctl.operations.steps.pods.deleted_claims import read_deleted_claims, 
 from valkeyctl.operations.steps.pods.watch import pods_left_after
 
 
-def begin_deletion(props: Props, engine: Engine, urn: str) -> None:
+def begin_deletion(desired: AssignmentInputs, engine: Engine, urn: str) -> None:
     """Mark the instance as being deleted, and remove it from any shared Sentinels, whose failure is only a warning.
 
-    `props` and `urn` belong to the resource that Pulumi is deleting. Raises the errors of `_mark_deleting`.
+    `desired` and `urn` belong to the resource that Pulumi is deleting. Raises the errors of `_mark_deleting`.
     """
-    ref = instance_ref_of(props)
+    ref = desired.ref
     _mark_deleting(ref, urn)
-    volumes = storage_from(props.get("volumes"))
+    volumes = desired.storage
     if volumes.size and volumes.retain:
         # These PVCs cannot be retained, and go as soon as the Pods have stopped.
         api = kube_client(ref)
         retain_volumes(api, read_deleted_claims(MemberDiscovery(api, ref.namespace, ref.instance)).values(), engine)
-    if props.get("sentinel"):
-        desired = parse_inputs(props)
+    if desired.sentinel_config:
         try:
             leave_shared_sentinels(desired.sentinel_config, desired, kube_client(ref))
         except ValkeyctlError as error:

@@ -74,4 +74,4 @@ def test_dry_run_skips_modules_that_read_a_file_on_an_added_volume(spec: dict[st
     server = {"name": "server", "volumeMounts": [{"name": "extra", "mountPath": "/extra"}]}
     config = {**spec.get("config", {}), "databases": 4}
     start = declare("cluster", **spec | {"config": config}, containers=[server])["Preflight sessions"].inputs["start"]
-    assert (start["lacks_modules"], start["settings"], start.get("modules")) == (True, {"databases": "4"}, None)
+    assert (start["lacks_modules"], start["settings"], start["modules"]) == (True, {"databases": "4"}, [])

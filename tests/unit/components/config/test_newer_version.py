@@ -8,6 +8,7 @@ from tests.unit.components.recording import declare
 from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data, settings_input, start_input
 from valkey_components.config.validate import check
+from valkeyctl.operations.inputs.instance import StartInputs
 
 IMAGE = "valkey/valkey:9.2.2"
 
@@ -37,7 +38,7 @@ def test_preview_of_standalone_sentinels_warns() -> None:
 def test_unknown_setting_reaches_only_the_dry_run_and_new_pods() -> None:
     """The agents would otherwise need its default for a removal, and its normal form for the drift check."""
     args = ClusterArgs(image=IMAGE, config={"forkless-policy": "Prefer-Forkless"})
-    assert start_input(args) == {"image": IMAGE, "settings": {"forkless-policy": "Prefer-Forkless"}}
+    assert start_input(args) == StartInputs(IMAGE, {"forkless-policy": "Prefer-Forkless"}, [])
     before, after = config_data(ClusterArgs(image=IMAGE)), config_data(args)
     assert [name for name in after if after[name] != before[name]] == ["valkey.conf"]
     assert 'forkless-policy "Prefer-Forkless"' in after["valkey.conf"]

@@ -20,6 +20,7 @@ from valkeyctl.kube.pods.state import VolumeChange, read_pod_states
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.apply.preparation.objects import retain_deleted_volumes, wait_for_terminating
 from valkeyctl.operations.check.deleted_claims import refuse_unless_movable, warn_of_deleted_claims
+from valkeyctl.operations.inputs.props import parse_inputs
 from valkeyctl.operations.report.preflight import preview
 from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.steps.teardown import begin_deletion
@@ -103,7 +104,7 @@ def test_volume_gets_the_reclaim_policy(fake: FakeApi, command: str, policy: str
     if command == "up":
         retain_deleted_volumes(change({}, inputs_with(fake, storage=storage)))
     else:
-        begin_deletion(inputs_with(fake, volumes=storage), Mock(), "")
+        begin_deletion(parse_inputs(inputs_with(fake, volumes=storage)), Mock(), "")
     assert fake.objects[VOLUME]["spec"]["persistentVolumeReclaimPolicy"] == policy
 
 

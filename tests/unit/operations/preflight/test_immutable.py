@@ -61,6 +61,7 @@ def test_replacing_only_in_memory_copy_requires_consent() -> None:
 )
 def test_rollout_is_allowed_with_replica_persistence_or_consent(more: dict[str, Any]) -> None:
     no_replicas = inputs(replicas=0.0, workload_revision="a")
+    no_replicas["persistent"] = more.get("persistent", False)
     refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b", **more}), None)
 
 

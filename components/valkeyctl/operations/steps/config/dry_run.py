@@ -25,8 +25,9 @@ from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_state_of
-from valkeyctl.operations.inputs.change import Change, PreflightInputs, StartInputs
+from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.instance import StartInputs
 from valkeyctl.operations.inputs.session import dialer_of
 from valkeyctl.operations.steps.auth.user_check import RulesRejectedError, rules_rejected, try_rules
 from valkeyctl.operations.steps.pods.jobs import follow_job, temporary_job
@@ -49,7 +50,7 @@ def dry_run_config(change: Change) -> None:
     """
     old = change.old
     new = change.as_pause
-    settings = new.settings if new.settings != old.settings else {}
+    settings = new.live_settings if new.live_settings != old.live_settings else {}
     restarts = new.start is not None and new.start != old.start
     users = [user for user in new.users if restarts or user not in old.users]
     # The new servers may know commands that the running ones reject, so only the Job can test the users for them.
@@ -64,9 +65,11 @@ def dry_run_config(change: Change) -> None:
 def dry_run_sentinel_image(change: Change) -> None:
     """Test the image of the instance's own Sentinels if it changed. Raises ConfigRejectedError."""
     new = change.new
-    if new.sentinel_image and new.sentinel_image != change.old.sentinel_image:
-        defaults = replace(new, settings={}, dry_run_placement=new.sentinel_placement)
-        _test_in_job(defaults, StartInputs(new.sentinel_image), (), change.engine)
+    start = new.sentinel_start
+    tested = change.old.sentinel_start
+    if start and (tested is None or start.image != tested.image):
+        defaults = replace(new, settings={}, dry_run_placement=start.placement)
+        _test_in_job(defaults, StartInputs(start.image), (), change.engine)
 
 
 def _test_on_running_server(new: PreflightInputs, settings: Mapping[str, str], users: Sequence[UserSpec]) -> bool:
@@ -91,7 +94,7 @@ def _test_on_running_server(new: PreflightInputs, settings: Mapping[str, str], u
 
 
 def _test_in_job(new: PreflightInputs, start: StartInputs, users: Sequence[UserSpec], engine: Engine) -> None:
-    directives = {"cluster-enabled": "no" if new.is_replication_group else "yes", **start.settings, **new.settings}
+    directives = {"cluster-enabled": "no" if new.is_replication_group else "yes", **start.settings, **new.live_settings}
     lines = (
         *map(loadmodule_directive, start.modules),
         *(directive(name, value) for name, value in directives.items()),

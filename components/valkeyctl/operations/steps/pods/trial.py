@@ -24,8 +24,9 @@ from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
 from valkeyctl.kube.pods.state import creation_error, pod_state_of
 from valkeyctl.kube.pods.workloads import name_of, template_of
 from valkeyctl.kube.records.storage import Storage
-from valkeyctl.operations.inputs.change import PodTemplate, PreflightInputs
+from valkeyctl.operations.inputs.change import PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.instance import PodTemplate
 from valkeyctl.operations.inputs.props import InstanceRef
 from valkeyctl.operations.steps.pods.jobs import follow_job, pods_of, temporary_job
 from valkeyctl.operations.steps.pods.watch import stuck_timeout_s

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import SILENT, Operation
-from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
+from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
@@ -29,7 +29,7 @@ from valkeyctl.kube.pods.workloads import is_observed, replicas_of, scale
 from valkeyctl.kube.records.desired_state import SecretReference
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.props import Props, SentinelInputs, decode_props
+from valkeyctl.operations.inputs.props import SentinelInputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client, reading_once
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites, PlannedTemplates
 from valkeyctl.operations.plan.rollout import describe_image_drift
@@ -151,9 +151,8 @@ class SentinelSet:
         return self.volumes.read_pods(self.desired)
 
 
-def sentinel_set_of(props: Props, operation: Operation = SILENT) -> SentinelSet:
-    """Return the Sentinel set that a resource's properties describe."""
-    inputs = decode_props(SentinelInputs, {"port": SENTINEL_PORT, **props})
+def sentinel_set_of(inputs: SentinelInputs, operation: Operation = SILENT) -> SentinelSet:
+    """Return the Sentinel set that a resource's inputs describe."""
     api = kube_client(inputs, retry_s=API_RETRY_S)
     discovery = SentinelDiscovery(api, inputs.namespace, inputs.set_name, inputs.port)
     volumes = VolumeReplacer(discovery, inputs.volumes, operation)
@@ -161,13 +160,13 @@ def sentinel_set_of(props: Props, operation: Operation = SILENT) -> SentinelSet:
 
 
 @reading_once()
-def preview_sentinel_rollout(props: Props, templates: PlannedTemplates | None = None) -> list[str]:
+def preview_sentinel_rollout(inputs: SentinelInputs, templates: PlannedTemplates | None = None) -> list[str]:
     """Return preview lines for the Sentinel Pods to relabel or replace, as far as they can be observed."""
-    if props.get("paused"):
+    if inputs.paused:
         return []
     lines: list[str] = []
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        sentinels = sentinel_set_of(props)
+        sentinels = sentinel_set_of(inputs)
         pods = sentinels.pods()
         if all(pod.reason == SCALED_DOWN for pod in pods):
             return [f"start all {len(pods)} Sentinels"]
@@ -199,15 +198,15 @@ def _describe_order(members: Iterable[Member], *, ascending: bool = False) -> st
     return ", then ".join(map(str, sorted(members, reverse=not ascending)))
 
 
-def roll_out_sentinels(props: Props, engine: Engine) -> None:
+def roll_out_sentinels(inputs: SentinelInputs, engine: Engine) -> None:
     """Replace Sentinel Pods until all are reachable and up to date. Idempotent and resumable.
 
     Does nothing if the set is paused. Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError,
     SecretMissingError or another KubeError.
     """
-    if props.get("paused"):
+    if inputs.paused:
         return
-    sentinels = sentinel_set_of(props, PulumiOperation(engine))
+    sentinels = sentinel_set_of(inputs, PulumiOperation(engine))
     discovery = sentinels.discovery
     # After an unfinished pause, Pulumi does not write a StatefulSet whose inputs equal those in its state.
     if (workload := discovery.workload()) is not None and not replicas_of(workload):

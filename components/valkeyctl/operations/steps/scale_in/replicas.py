@@ -114,8 +114,8 @@ def prepare_scale_in(change: Change) -> None:
     if departing_members(new, new.replicas, api_retry_s=WRITE_RETRY_S):
         with hold_update_lease(kube_client(new, retry_s=_API_RETRY_S), new, engine) as lease:
             move_primaries(new, new.replicas, PulumiOperation(engine, lease), is_cluster=not new.is_replication_group)
-    if new.sentinels is not None:
-        _deregister_departing_sentinels(new.sentinels, new, engine)
+    if new.sentinel_config is not None:
+        _deregister_departing_sentinels(new.sentinel_config, new, engine)
 
 
 def move_primaries(ref: InstanceRef, replicas: int, operation: Operation, *, is_cluster: bool) -> Member | None:
@@ -243,8 +243,8 @@ def _group_loop(group: LiveGroup, mode: SwitchoverStrategy, operation: Operation
 def _preview_sentinel_scaling(desired: PreflightInputs) -> str:
     """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        sentinels = desired.sentinels
-        existing = _own_sentinels(desired.sentinels, desired)
+        sentinels = desired.sentinel_config
+        existing = _own_sentinels(desired.sentinel_config, desired)
         if sentinels is None or not existing:
             return ""
         if departing := [member for member in existing if member.ordinal >= sentinels.replicas]:

@@ -38,7 +38,7 @@ def require_shard_capacity(change: Change) -> None:
     reverted. Also raises SecretMissingError or another KubeError.
     """
     desired = change.as_pause
-    if desired.shards is None or desired.paused:
+    if desired.cluster is None or desired.paused:
         return
     slots = layout_of(desired.slots) if desired.slots else None
     api = kube_client(desired, retry_s=WRITE_RETRY_S)
@@ -59,7 +59,7 @@ def require_shard_capacity(change: Change) -> None:
         formed=True,
         leaving=leaving,
     )
-    settings = settings_by_shard(cluster.discovery, desired.settings, desired.shards, desired.workload_revision)
+    settings = settings_by_shard(cluster.discovery, desired.live_settings, desired.shards, desired.workload_revision)
     try:
         CapacityCheck(cluster.dialer, settings, change.engine).needs_more_memory(
             spec, observe(spec, cluster.discovery(), cluster.dialer)

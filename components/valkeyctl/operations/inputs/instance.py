@@ -1,0 +1,158 @@
+"""The one record that leads from a component to the operations (ADR 34). Pure.
+
+Each field is declared once, in the class of its last reader: `DesiredState` for the agents, `AssignmentInputs` for
+`pulumi up`, and `InstanceInputs` for the checks alone. Each class extends the previous one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from valkeyctl.kube.labels import (
+    FAILOVER,
+    REPLICA,
+    SENTINEL,
+    SHARD_LABEL,
+    VERSION_LABEL,
+    WorkloadKind,
+)
+from valkeyctl.kube.ownership import ObjectRef
+from valkeyctl.kube.records.desired_state import (
+    SecretReference,
+)
+from valkeyctl.kube.records.serialization import JSON_KEY
+from valkeyctl.kube.records.storage import Storage
+from valkeyctl.operations.inputs.props import (
+    AssignmentInputs,
+)
+
+
+class PodTemplate(NamedTuple):
+    """The Pod template of the StatefulSet `workload`, in API format. `key` is the parent of its spec keys, or ""."""
+
+    workload: str
+    key: str
+    template: Mapping[str, Any]
+
+    def spec_key(self, name: str) -> str:
+        """Return the full path of one of the template's spec keys, such as `sentinel.volumes`."""
+        return f"{self.key}.{name}" if self.key else name
+
+
+@dataclass(frozen=True)
+class TlsInputs:
+    """The certificate of an instance or a set of Sentinels.
+
+    Attributes:
+        issuer: The issuer from which cert-manager gets it, if any.
+        members: The host names that it must cover, without the namespace and `cluster_domain`.
+        services: The host names that clients may use, in the same form.
+        external: The complete names for clients outside Kubernetes.
+    """
+
+    secret_name: str = field(metadata={JSON_KEY: "secretName"})
+    issuer: Mapping[str, str] | None = field(default=None, metadata={JSON_KEY: "issuerRef"})
+    cluster_domain: str | None = field(default=None, metadata={JSON_KEY: "clusterDomain"})
+    members: tuple[str, ...] = ()
+    services: tuple[str, ...] = ()
+    external: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class StartInputs:
+    """What only a restart of a server changes.
+
+    Attributes:
+        modules: The path and the arguments of each module.
+        lacks_modules: Whether the dry-run Job cannot load the instance's modules. It then skips the users.
+    """
+
+    image: str
+    settings: Mapping[str, str] = field(default_factory=dict[str, str])
+    modules: Sequence[Sequence[str]] = ()
+    lacks_modules: bool = False
+
+
+@dataclass(frozen=True)
+class SentinelStart:
+    """The image of a set of Sentinels, and the scheduling fields of the Pod that tests it."""
+
+    image: str
+    placement: Mapping[str, Any]
+
+
+@dataclass(frozen=True, kw_only=True)
+class InstanceInputs(AssignmentInputs):
+    """Everything that a component passes to its dynamic resources. Only `Preflight` receives the fields added here.
+
+    A property that is missing, as in the state of an earlier release, or unknown has its default. The
+    `architecture` `sentinel` means a standalone set of Sentinels, which skips the checks and steps for servers.
+
+    Attributes:
+        former_owners: The previous names of a renamed stack.
+        objects: The Kubernetes objects that the instance writes. A name may be unknown.
+        pod_templates: One for each kind of Pod, which the API server validates in a dry run.
+        job_templates: The same for each CronJob, with its spec as the template. Only `check` receives them.
+        start: None if an official image runs with the defaults. If it changes, or no running server can test the
+            live settings, a temporary server tests the image and all settings.
+        dry_run_placement: The scheduling fields of that server's Pod. A change causes no dry run.
+        client_secret: The applications' password.
+        sentinel_start: None unless a temporary server must test the image of the instance's own Sentinels.
+        sentinel_storage: The volumes of the instance's own Sentinels, or None if it has no Sentinels of its own.
+        credentials_until_downtime: The credentials that the running servers accept, if the update has a downtime.
+        lost: Whether a refresh has found the instance lost, and so removed its objects from the state. Only the outputs
+            of an instance with servers have it.
+    """
+
+    former_owners: tuple[str, ...] = ()
+    objects: tuple[ObjectRef, ...] = ()
+    pod_templates: tuple[PodTemplate, ...] = ()
+    job_templates: tuple[PodTemplate, ...] = ()
+    start: StartInputs | None = None
+    dry_run_placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    client_secret: SecretReference | None = None
+    tls: TlsInputs | None = None
+    has_bootstrap: bool = False
+    sentinel_storage: Storage | None = None
+    sentinel_start: SentinelStart | None = None
+    allow_downtime: bool = False
+    credentials_until_downtime: SecretReference | None = None
+    mutations: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    lost: bool | None = None
+
+    @property
+    def owners(self) -> tuple[str, ...]:
+        """The current owner, followed by the former ones."""
+        return (self.owner, *self.former_owners)
+
+    @property
+    def has_servers(self) -> bool:
+        """Whether this is an instance with servers, as opposed to a standalone set of Sentinels."""
+        return self.architecture != SENTINEL
+
+    @property
+    def is_replication_group(self) -> bool:
+        """Whether the topology is `replica` or `failover`."""
+        return self.architecture in (REPLICA, FAILOVER)
+
+    @property
+    def claims(self) -> list[ObjectRef]:
+        """The instance's PVCs."""
+        return [item for item in self.objects if item.kind == "PersistentVolumeClaim"]
+
+    @property
+    def pod_labels(self) -> dict[str, str]:
+        """The labels of the first Pod template, with `podLabels`, and without those that mark a member."""
+        labels = self.pod_templates[0].template["metadata"]["labels"] if self.pod_templates else {}
+        return {key: value for key, value in labels.items() if key not in (SHARD_LABEL, VERSION_LABEL)}
+
+    @property
+    def workload_kind(self) -> WorkloadKind:
+        """The kind of the servers' workloads."""
+        return WorkloadKind.DEPLOYMENT if self.names_of(WorkloadKind.DEPLOYMENT) else WorkloadKind.STATEFULSET
+
+    def names_of(self, kind: str) -> set[str]:
+        """Return the names of the instance's objects of one kind."""
+        return {item.name for item in self.objects if item.kind == kind}

@@ -1,0 +1,121 @@
+"""The declarations of the resources that reconcile servers or Sentinels, and replace their Pods."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+import pulumi
+from pulumi import dynamic
+
+from valkeyctl.kube.records.serialization import encode
+from valkeyctl.operations.inputs.props import input_keys
+from valkeyctl.operations.inputs.templates import PlannedTemplate
+from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
+from valkeyctl.providers.resources.base import Connection, ProviderReference, ResourceArgs, with_secret_outputs
+
+#: The input with the workloads' outputs. See `providers.templates`.
+TEMPLATES_KEY = "planned_templates"
+
+
+class Workload(Protocol):
+    """A StatefulSet or a Deployment of Pulumi's Kubernetes provider."""
+
+    @property
+    def metadata(self) -> pulumi.Output[Any]:
+        """The metadata after the write. In a preview, that is a dry run at the API server."""
+        ...
+
+    @property
+    def spec(self) -> pulumi.Output[Any]:
+        """The spec after the write."""
+        ...
+
+
+def templates_input(workloads: Mapping[str, Workload]) -> dict[str, Any]:
+    """Return the input with the `PlannedTemplate` of each workload, by name. It is always known."""
+
+    async def value() -> OutputState:
+        return OutputState({name: encode(await _planned(workload)) for name, workload in workloads.items()})
+
+    return {TEMPLATES_KEY: output_of(value())}
+
+
+async def _planned(workload: Workload) -> PlannedTemplate:
+    metadata = (await state_of(workload.metadata)).value
+    spec = (await state_of(workload.spec)).value
+    if not (metadata and spec and metadata.get("generation")):
+        return PlannedTemplate()
+    return PlannedTemplate.of(int(metadata["generation"]), spec["template"])
+
+
+def _assignment_props(connection: Connection, args: ResourceArgs) -> dict[str, Any]:
+    """Return the connection, and those fields of `InstanceInputs` that `AssignmentInputs` has."""
+    return connection.props() | {key: args[key] for key in input_keys() if key in args}
+
+
+class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
+    """The membership, slots and roles of a cluster. Each cluster has one, which depends on all its shards."""
+
+    phase: pulumi.Output[str]
+    conditions: pulumi.Output[list[dict[str, str]]]
+    endpoints: pulumi.Output[dict[str, Any]]
+    layout: pulumi.Output[dict[str, str]]
+    primaries: pulumi.Output[dict[str, str]]
+    server_version: pulumi.Output[str]
+
+    def __init__(
+        self,
+        name: str,
+        connection: Connection,
+        args: ResourceArgs,
+        workloads: Mapping[str, Workload],
+        opts: pulumi.ResourceOptions,
+    ) -> None:
+        # Pulumi sets an output attribute only if a property has its name.
+        outputs = dict.fromkeys(SlotAssignment.__annotations__)
+        props = _assignment_props(connection, args) | templates_input(workloads) | outputs
+        super().__init__(ProviderReference("assignment:SlotAssignmentProvider"), name, props, with_secret_outputs(opts))
+
+
+class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignment"):
+    """The roles and Sentinel monitoring of a replication group. Each `replica` or `failover` instance has one.
+
+    It depends on the instance's StatefulSet, and on the `SentinelMonitor` of the instance's own Sentinels.
+    """
+
+    phase: pulumi.Output[str]
+    conditions: pulumi.Output[list[dict[str, str]]]
+    endpoints: pulumi.Output[dict[str, Any]]
+    formed: pulumi.Output[bool]
+    primary: pulumi.Output[str]
+    issued_token: pulumi.Output[str | None]
+    server_version: pulumi.Output[str]
+
+    def __init__(
+        self,
+        name: str,
+        connection: Connection,
+        args: ResourceArgs,
+        workloads: Mapping[str, Workload],
+        opts: pulumi.ResourceOptions,
+    ) -> None:
+        # Pulumi sets an output attribute only if a property has its name.
+        outputs = dict.fromkeys(PrimaryAssignment.__annotations__)
+        props = _assignment_props(connection, args) | templates_input(workloads) | outputs
+        super().__init__(
+            ProviderReference("assignment:PrimaryAssignmentProvider"), name, props, with_secret_outputs(opts)
+        )
+
+
+class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor"):
+    """The readiness and rolling update of a set of Sentinels. Each set has one, which depends on its StatefulSet.
+
+    The `PrimaryAssignment` of an instance that the set monitors depends on this resource.
+    """
+
+    def __init__(
+        self, name: str, connection: Connection, args: ResourceArgs, workload: Workload, opts: pulumi.ResourceOptions
+    ) -> None:
+        props = connection.props() | dict(args) | templates_input({name: workload})
+        super().__init__(ProviderReference("sentinels:SentinelMonitorProvider"), name, props, with_secret_outputs(opts))

@@ -1,0 +1,162 @@
+"""The declarations of the resources that write Kubernetes objects: the namespace, the passwords and the code."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import pulumi
+from pulumi import dynamic
+
+from valkeyctl.dataplane.auth.acl import EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
+from valkeyctl.kube.labels import PASSWORD_KEY, system_secret_name
+from valkeyctl.providers.resources.base import Connection, ProviderReference, with_secret_outputs
+
+
+class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
+    """The Kubernetes namespace of one or more instances.
+
+    A missing namespace is created with an owner annotation and the `restricted` Pod Security Standard. An existing one
+    is used unchanged. Deleting the resource deletes the namespace only if this stack created it, and it contains no
+    retained PVC and no object of another owner.
+
+    Attributes:
+        namespace: Name of the namespace. Pass it to a component to make the component depend on this resource.
+    """
+
+    namespace: pulumi.Output[str]
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        connection: Connection,
+        namespace: pulumi.Input[str],
+        owner: pulumi.Input[str],
+        instances: Sequence[str] | None = None,
+        sentinel_owners: Mapping[str, str] | None = None,
+        metadata: Mapping[str, pulumi.Input[Mapping[str, str]]] | None = None,
+        opts: pulumi.ResourceOptions | None = None,
+    ) -> None:
+        """Declare the namespace.
+
+        Args:
+            name: Pulumi resource name.
+            connection: Connection to the Kubernetes cluster.
+            namespace: Name of the namespace.
+            owner: Identifier of the stack, for the owner annotation.
+            instances: Names of all instances that the stack declares. A preview warns about the data of any other
+                instance that the stack has in the namespace. None disables the warning.
+            sentinel_owners: Map from each instance that references Sentinels outside `instances` to their owner's name.
+            metadata: `labels` and `annotations` to add to the namespace, if this stack created it.
+            opts: Pulumi resource options.
+        """
+        props: dict[str, Any] = {**connection.props(), "namespace": namespace, "owner": owner}
+        if instances is not None:
+            props["instances"] = list(instances)
+        if sentinel_owners:
+            props["sentinel_owners"] = dict(sentinel_owners)
+        if metadata:
+            props["added_metadata"] = dict(metadata)
+        super().__init__(ProviderReference("namespace:NamespaceProvider"), name, props, with_secret_outputs(opts))
+
+
+@dataclass(frozen=True)
+class SecretLocation:
+    """The Kubernetes cluster and namespace of a generated Secret, and the metadata that ties it to its instance."""
+
+    connection: Connection
+    namespace: pulumi.Input[str]
+    owner: str
+    labels: Mapping[str, str]
+
+    def props(self) -> dict[str, Any]:
+        """Return the fields as inputs of a dynamic resource."""
+        return {**self.connection.props(), "namespace": self.namespace, "owner": self.owner, "labels": self.labels}
+
+
+class Password(dynamic.Resource, module="valkey", name="Password"):
+    """A generated password, stored under the key `password` in the Secret `name`. An existing one is kept.
+
+    The password never enters Pulumi's state.
+    """
+
+    def __init__(self, name: str, location: SecretLocation, opts: pulumi.ResourceOptions) -> None:
+        props = {**location.props(), "secret_name": name, "keys": [PASSWORD_KEY]}
+        super().__init__(ProviderReference("password:PasswordProvider"), name, props, with_secret_outputs(opts))
+
+
+class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords"):
+    """The generated passwords of the system users of an instance or a Sentinel set, in the Secret `<target>-system`.
+
+    The passwords never enter Pulumi's state.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        location: SecretLocation,
+        *,
+        target: str,
+        sentinels: bool,
+        client_secret: str | None,
+        rotate: pulumi.Input[str | None],
+        opts: pulumi.ResourceOptions,
+    ) -> None:
+        """Declare the Secret.
+
+        Args:
+            target: Name of the instance, or of the Sentinel set's StatefulSet.
+            sentinels: Whether `target` is a Sentinel set.
+            client_secret: Name of the `Password` Secret to rotate as well. This resource must depend on it.
+            rotate: A token. Each new value causes one rotation.
+        """
+        props: dict[str, Any] = {
+            **location.props(),
+            "secret_name": system_secret_name(target),
+            "keys": [*SENTINEL_SET_USERS, EXPORTER] if sentinels else list(INSTANCE_USERS),
+            "target": target,
+            "sentinels": sentinels,
+            "client_secret": client_secret,
+            "rotate": rotate,
+        }
+        super().__init__(ProviderReference("password:SystemPasswordsProvider"), name, props, with_secret_outputs(opts))
+
+
+@dataclass(frozen=True, kw_only=True)
+class PodCodeArgs:
+    """The current version of the code.
+
+    Attributes:
+        family: The name that all versions share.
+        config_map: The name of this version's ConfigMap.
+        texts: The scripts and other text files, by name.
+        bundle: The name of the Python bundle, which the provider builds, or None.
+        digest: The result of `digest_of` for all files.
+    """
+
+    owner: pulumi.Input[str]
+    namespace: pulumi.Input[str]
+    labels: Mapping[str, str]
+    family: str
+    config_map: pulumi.Input[str]
+    texts: pulumi.Input[Mapping[str, str]]
+    bundle: pulumi.Input[str | None]
+    digest: pulumi.Input[str]
+
+
+class PodCode(dynamic.Resource, module="valkey", name="PodCode"):
+    """The code of the servers, the Sentinels or the Jobs: one ConfigMap for each version that is in use.
+
+    With a pulumi-kubernetes ConfigMap, Pulumi would delete the previous version while a Job or ReplicaSet still needs
+    it. It would also store several hundred kilobytes in the state twice, and compare them character by character.
+    """
+
+    def __init__(self, connection: Connection, args: PodCodeArgs, opts: pulumi.ResourceOptions) -> None:
+        super().__init__(
+            ProviderReference("code:PodCodeProvider"),
+            args.family,
+            connection.props() | vars(args),
+            with_secret_outputs(opts),
+        )

@@ -1,0 +1,197 @@
+"""The declaration of `Preflight`, and the base class of the resources that share its inputs."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import operator
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, ClassVar, TypeVar
+
+import pulumi
+from pulumi import dynamic
+
+from valkeyctl.kube.pods.mutations import with_mutations
+from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
+from valkeyctl.kube.records.serialization import decode
+from valkeyctl.kube.records.storage import Storage
+from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
+from valkeyctl.providers.resources.base import Connection, ProviderReference, ResourceArgs, with_secret_outputs
+
+T = TypeVar("T")
+#: The results of `check` that the Kubernetes objects depend on.
+OBSERVED_KEYS = ("mutations", "restricted_endpoints", "has_extra_copy")
+#: The inputs that `Preflight` does not receive. No check reads them, and an unknown one would postpone the checks.
+_UNCHECKED_KEYS = (
+    "automatic_failover_s",
+    "automatic_switchover",
+    "backup_location",
+    "bootstrap",
+    "code_version",
+    "heal",
+    "memory_limit",
+    "migration",
+    "min_replicas_to_write",
+    "modules",
+    "node_timeout_ms",
+    "parallel_shards",
+    "prefer_ordinal_zero",
+    "primary_ordinal",
+    "primary_ordinals",
+    "promotion_token",
+    "rotate",
+    "spread_primaries",
+    "switchover",
+    "takeover_after_s",
+    "warnings",
+    "zone_hints",
+)
+
+
+def stored_form(args: ResourceArgs) -> ResourceArgs:
+    """Return the fields of `InstanceInputs` as the properties of `Preflight`. `parse_preflight` reverses it.
+
+    Some have another name or shape, because the previous release must read the state to revert an upgrade (ADR 31).
+    """
+    props = {key: value for key, value in args.items() if key not in _UNCHECKED_KEYS}
+    props["sentinels"] = props.pop("sentinel", None)
+    props["settings"] = _convert(props.get("settings"), operator.itemgetter("live"))
+    props["storage"] = _convert(props.pop("volumes"), _stored_storage)
+    props["sentinel_storage"] = _convert(props.get("sentinel_storage"), lambda one: _stored_storage(one) or False)
+    # As JSON, because Pulumi passes integers as floats. Not compared in `diff`, because only `check` uses them.
+    for key in ("pod_templates", "job_templates"):
+        props[key] = _convert(props.get(key, ()), lambda templates: json.dumps(templates, sort_keys=True))
+    return props
+
+
+def _convert(value: object, function: Callable[[Any], object]) -> object:
+    """Apply `function` to an input, unless it is None."""
+    if isinstance(value, pulumi.Output):
+        return value.apply(partial(_convert, function=function))
+    return None if value is None else function(value)
+
+
+def _stored_storage(encoded: object) -> Mapping[str, object] | None:
+    storage = decode(Storage, encoded)
+    if not storage.size:
+        return None
+    return {"size": storage.size, "storageClassName": storage.storage_class, "retain": storage.retain}
+
+
+def _detached(output: pulumi.Output[T]) -> pulumi.Output[T | None]:
+    """Return an output of `Preflight` without the dependency on it, and with None instead of an unknown value.
+
+    The replacement of `Preflight` would otherwise delete the objects that use the output (ADR 0028).
+    """
+
+    async def value() -> OutputState:
+        return OutputState((await state_of(output)).value)
+
+    return output_of(value())
+
+
+class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
+    """The first resource of an instance, on which all others depend. It rejects unsafe changes before any write.
+
+    The checks run in `check` during the preview. `create` and `update` repeat the ownership and certificate checks just
+    before the first write, and then run the preparations. Those create the ConfigMaps and the Lease that `pulumi up`
+    and the agents share, and resize, scale in or pause. The resource is deleted last, and removes what is left over.
+
+    Attributes:
+        larger_claims: The size of each existing PVC that is larger than the spec, by name. See `claim_size`.
+        mutations: The values that admission replaces in the Pod templates of the workloads. See `admitted`.
+        has_extra_copy: True if an unfinished rollout has left extra copies. See `shard_size`.
+        restricted_endpoints: True if the agents need OpenShift's permission to write their EndpointSlices.
+    """
+
+    larger_claims: pulumi.Output[Mapping[str, str] | None]
+    mutations: pulumi.Output[Mapping[str, Any] | None]
+    has_extra_copy: pulumi.Output[bool | None]
+    restricted_endpoints: pulumi.Output[bool | None]
+
+    def __init__(
+        self,
+        name: str,
+        connection: Connection,
+        args: ResourceArgs,
+        *,
+        provider_id: pulumi.Input[str] | None,
+        opts: pulumi.ResourceOptions,
+    ) -> None:
+        """Declare the checks. They start when the block of `collecting_objects` ends.
+
+        `args` are fields of `InstanceInputs`. `provider_id` is the ID of the program's Kubernetes provider, if
+        `connection` is derived from it.
+        """
+        self.connection = connection
+        self.args = stored_form(args)
+        self._objects: list[Mapping[str, pulumi.Input[str]]] = []
+        # Not an Output, because one unknown name would make the whole list unknown.
+        self._all_objects = asyncio.Future[object]()
+        props: dict[str, Any] = {
+            **connection.props(),
+            **self.args,
+            "objects": self._all_objects,
+            "provider_id": provider_id,
+            **dict.fromkeys(("larger_claims", *OBSERVED_KEYS)),
+        }
+        super().__init__(ProviderReference("preflight:PreflightProvider"), name, props, with_secret_outputs(opts))
+
+    @contextmanager
+    def collecting_objects(self) -> Generator[None, None, None]:
+        """Wrap the declaration of the instance's other resources. If it fails, none of them is registered."""
+        try:
+            yield
+        except BaseException as error:
+            self._all_objects.set_exception(error)
+            raise
+        self._all_objects.set_result(self._objects)
+
+    def add_object(self, api_version: str, kind: str, name: pulumi.Input[str]) -> None:
+        """Add a Kubernetes object that the instance writes. Call it within `collecting_objects`."""
+        self._objects.append({"apiVersion": api_version, "kind": kind, "name": name})
+
+    def claim_size(self, name: str, size: pulumi.Input[str]) -> pulumi.Output[str]:
+        """Return the size with which Pulumi can create or adopt the PVC `name`: `size`, unless the PVC is larger."""
+        larger = _detached(self.larger_claims).apply(lambda sizes: (sizes or {}).get(name))
+        return pulumi.Output.all(larger, size).apply(lambda sizes: sizes[0] or sizes[1])
+
+    def shard_size(self, size: int) -> pulumi.Output[int]:
+        """Return the number of Pods of a shard with `size` members, so that Pulumi removes no extra copy (ADR 32)."""
+        return _detached(self.has_extra_copy).apply(lambda has_one: max(size, 1 + EXTRA_ORDINAL) if has_one else size)
+
+    def admitted(self, workload: str, template: pulumi.Input[T]) -> pulumi.Output[T]:
+        """Return a template with the values that admission would store, so that Pulumi reports no drift for them.
+
+        `workload` is the name under which the template is in `pod_templates` or `job_templates`.
+        """
+
+        def mutate(mutations: Mapping[str, Any] | None) -> pulumi.Input[T]:
+            if not mutations:
+                return template  # `Output.all` is slow: it creates an Output for every key and value.
+            return pulumi.Output.all(template).apply(lambda known: with_mutations(workload, known[0], mutations))
+
+        return _detached(self.mutations).apply(mutate)
+
+    def restricts_endpoints(self) -> pulumi.Output[bool]:
+        """Return `restricted_endpoints`, for use in the inputs of an object."""
+        return _detached(self.restricted_endpoints).apply(bool)
+
+
+class InstanceResource(dynamic.Resource):
+    """A dynamic resource with the connection, `namespace`, `instance` and `shared_keys` of the instance's `Preflight`.
+
+    It shares the values, and does not depend on `Preflight` through them.
+    """
+
+    provider_reference: ClassVar[ProviderReference]
+    #: Further properties of `Preflight` that are inputs of the resource.
+    shared_keys: ClassVar[Sequence[str]] = ()
+
+    def __init__(self, name: str, preflight: Preflight, opts: pulumi.ResourceOptions, **inputs: object) -> None:
+        """Declare the resource. `inputs` are those that only it has, which its class describes."""
+        shared = {key: preflight.args.get(key) for key in ("namespace", "instance", *self.shared_keys)}
+        props = preflight.connection.props() | shared | inputs
+        super().__init__(self.provider_reference, name, props, with_secret_outputs(opts))
