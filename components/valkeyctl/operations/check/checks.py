@@ -14,7 +14,7 @@ from typing import Any
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.dataplane.view import ObservedServer
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, terminating
@@ -48,7 +48,6 @@ _CUSTOM_KINDS = {
 }
 #: Seconds to wait for a custom kind. Pulumi reports a CRD as created before the API server serves it.
 CRD_TIMEOUT_S = 5.0
-_POLL_INTERVAL_S = 0.5
 
 
 class KubernetesTooOldError(KubeError):
@@ -65,7 +64,7 @@ def check_platform(change: Change) -> None:
     check_kubernetes_version(api)
     timeout_s = 0.0 if change.is_planning else CRD_TIMEOUT_S
     for api_version, kind in sorted({(item.api_version, item.kind) for item in objects if item.kind in _CUSTOM_KINDS}):
-        if Poll(f"the CRD of {kind}", timeout_s, _POLL_INTERVAL_S).until(partial(_is_served, api, api_version, kind)):
+        if Poll(f"the CRD of {kind}", timeout_s, POLL_S).until(partial(_is_served, api, api_version, kind)):
             continue
         project, key = _CUSTOM_KINDS[kind]
         error = ChangeRefusedError(
