@@ -157,11 +157,6 @@ class ServerState(ServerInfo):
         return bool(self.nodes) and self.fields.get("cluster_size", "0") == "0"
 
     @property
-    def in_full_sync(self) -> bool:
-        """Return whether the server is a replica that awaits or receives the RDB from a connected primary."""
-        return self.fields.get("master_sync_in_progress") == "1"
-
-    @property
     def priority(self) -> int:
         """Return `replica-priority`. Sentinels prefer lower values, and never promote a replica with 0."""
         return int(self.fields.get("slave_priority") or DEFAULT_PRIORITY)
