@@ -30,9 +30,6 @@ class Operation:
     This base class discards the output and never interrupts.
     """
 
-    is_unattended = False
-    """Whether no user waits for the work, so that a long wait may poll less often."""
-
     def check_interrupted(self) -> None:
         """Raise if the work must stop."""
 

@@ -55,7 +55,6 @@ class ReconcileReporter(Operation):
     completed_types: set[type | None] = field(default_factory=set[type | None])
     _recorder: EventRecorder | None = None
     _checked_at: float = field(default_factory=time.monotonic)
-    is_unattended = True
 
     @classmethod
     def begin(cls, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileReporter:

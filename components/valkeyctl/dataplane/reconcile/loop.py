@@ -24,10 +24,6 @@ MIN_POLL_S = 0.02
 MAX_POLL_S = 0.25
 POLL_BACKOFF = 1.3
 """The backoff factor between passes while the plan is unchanged, because each observation loads every server."""
-LONG_WAIT_S = 5.0
-"""Seconds for which a plan must have had only the same waits, as for a new Pod, before `UNATTENDED_POLL_S` applies."""
-UNATTENDED_POLL_S = 1.0
-"""Seconds between the passes of an agent during such a wait."""
 SETTLE_S = 2.0
 """How long a plan must stay blocked before the loop fails. Elections and restarts cause transient states."""
 MAX_ATTEMPTS = 5
@@ -161,9 +157,6 @@ class _Loop(Generic[ViewT, StepT]):
         self._emitter = ProgressEmitter(self.operation)
         self._attempts = _Attempts[StepT]()
         self._blocked_since: float | None = None
-        self._previous_plan: Plan[StepT] | None = None
-        self._plan_changed_at = self._started_at
-        self._poll_s = MIN_POLL_S
 
     @property
     def _deadline(self) -> float:
@@ -174,6 +167,8 @@ class _Loop(Generic[ViewT, StepT]):
         return min(own, max(self.shared_deadline.at, self._started_at + MIN_RUN_S))
 
     def run(self) -> ViewT:
+        previous_plan: Plan[StepT] | None = None
+        poll_s = MIN_POLL_S
         while True:
             self.operation.check_interrupted()
             view = self.work.observe()
@@ -191,20 +186,9 @@ class _Loop(Generic[ViewT, StepT]):
                 self._apply(plan, view)
                 self._check_retries_exhausted(plan, view)
             self._check_deadline(plan, view)
-            self._sleep_after(plan)
-
-    def _sleep_after(self, plan: Steps[StepT] | Blocked) -> None:
-        now = time.monotonic()
-        only_waits = isinstance(plan, Steps) and not plan.actions
-        if plan != self._previous_plan:
-            self._previous_plan = plan
-            self._plan_changed_at = now
-            self._poll_s = MIN_POLL_S
-        elif only_waits and now - self._plan_changed_at >= LONG_WAIT_S and self.operation.is_unattended:
-            self._poll_s = UNATTENDED_POLL_S
-        else:
-            self._poll_s = min(MAX_POLL_S, self._poll_s * POLL_BACKOFF)
-        time.sleep(max(0.0, min(self._poll_s, self._deadline - now)))
+            poll_s = MIN_POLL_S if plan != previous_plan else min(MAX_POLL_S, poll_s * POLL_BACKOFF)
+            time.sleep(max(0.0, min(poll_s, self._deadline - time.monotonic())))
+            previous_plan = plan
 
     def _apply(self, plan: Steps[StepT], view: ViewT) -> None:
         due = self._attempts.schedule(plan.actions)

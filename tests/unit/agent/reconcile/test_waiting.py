@@ -1,4 +1,4 @@
-"""The work of an agent that waits: for `pulumi up` to release the Lease, or for a Pod during its own reconcile."""
+"""The work of an agent that waits for `pulumi up` to release the Lease."""
 
 from unittest.mock import Mock
 
@@ -6,15 +6,9 @@ import pytest
 
 from tests.unit.clock import Clock
 from valkeyctl.agent.reconcile import leader
-from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.agent.reconcile.lock import Outcome, ReconcileLock, ReconcileResult
-from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile import loop
-from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.leases.reconcile import LockTiming
 
@@ -70,18 +64,3 @@ def test_agent_repairs_once_the_lease_of_a_killed_update_expires(monkeypatch: py
     agent.repair.assert_not_called()
     agent.run(BROKEN, 4, is_renewed=False)
     agent.repair.assert_called_once()
-
-
-def test_agent_observes_less_often_than_an_update_during_a_long_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop, "time", Clock())
-    plan = Steps((), (Wait(ME, "it has a Pod"),))
-
-    def passes(caller: type[Operation], seconds: float) -> int:
-        work = Mock(plan=lambda _: plan, background_failures=lambda _: (), records=lambda *_: ())
-        work.name = "sessions"
-        with pytest.raises(DeadlineExceededError):
-            loop.run(work, deadline_s=seconds, operation=Mock(is_unattended=caller.is_unattended))
-        return work.observe.call_count
-
-    assert passes(ReconcileReporter, 4) == passes(Operation, 4)
-    assert 60 < passes(ReconcileReporter, 60) < passes(Operation, 60) / 2
