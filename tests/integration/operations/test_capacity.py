@@ -113,6 +113,28 @@ def test_pods_are_replaced_first_only_if_migration_needs_their_memory(
     assert sum(int(str(env.fleet.execute(Member(shard, 1), "DBSIZE"))) for shard in range(3)) == 1500
 
 
+def test_scale_in_with_more_memory_and_a_restart_keeps_the_previewed_order(
+    env: RolloutEnv, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for path, pod in env.fake.objects.items():
+        if "/pods/" in path:
+            pod["spec"]["containers"] = [{"name": "server", "resources": {"limits": {"memory": "256Mi"}}}]
+    env.sets.declare("r2")
+    more = {"shards": 1.0, "workload_revision": "r2", "settings": {"live": {"maxmemory": HIGH_MAXMEMORY}}}
+
+    def stages(limit_mib: int) -> list[str]:
+        capsys.readouterr()
+        SlotAssignmentProvider().diff("id", env.outs, env.inputs(**more, memory_limit=limit_mib * MIB))
+        return re.findall(r"stages: (.*)", capsys.readouterr().err)
+
+    assert stages(512) == ["replace, migrate, reconcile"], "an old Pod keeps its `maxmemory` if the limit grows"
+    previewed = stages(256)
+    # Under the same limit, the agents apply the new ConfigMap before the update makes its plan.
+    for member in env.fleet.spec.members:
+        env.fleet.execute(member, "CONFIG", "SET", "maxmemory", HIGH_MAXMEMORY)
+    assert previewed == stages(256) == ["migrate, replace, reconcile"]
+
+
 def test_refused_large_key_migrates_after_the_rollout_that_raises_the_limit(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:

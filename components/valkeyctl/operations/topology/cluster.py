@@ -49,7 +49,7 @@ from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.inputs.props import Props, endpoint_outputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
-from valkeyctl.operations.observe.limits import settings_by_shard
+from valkeyctl.operations.observe.limits import read_limits, settings_by_shard
 from valkeyctl.operations.plan.model import PendingMigration, Shape
 from valkeyctl.operations.plan.rollout import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.plan.rollout_model import (
@@ -215,11 +215,18 @@ def _pending_migration(session: ClusterSession, view: View, pods: Pods) -> Pendi
     has_untried_code = migration_waits_for_code(session, list(pods.values()))
     if has_untried_code or migration_waits_for_rollout(session.spec, view, pods, desired.version):
         return PendingMigration.NEEDS_NEW_PODS
-    if desired.maxmemory_raised:
+    if desired.maxmemory_raised and not _keeps_memory_limit(session):
         with suppress(BlockedError):  # The slots fit into no Pod, which the preview and `prepare` report.
             if CapacityCheck(session.dialer, _shard_settings(session), SILENT).needs_more_memory(session.spec, view):
                 return PendingMigration.NEEDS_NEW_PODS
     return PendingMigration.READY
+
+
+def _keeps_memory_limit(session: ClusterSession) -> bool:
+    """Return whether the remaining Pods have the desired limit, so that their agents raise `maxmemory` at once."""
+    desired = session.desired
+    limits = {pod.spec for member, pod in read_limits(session.discovery).items() if member.shard < desired.shards}
+    return desired.memory_limit is not None and limits == {desired.memory_limit}
 
 
 def _estimate_migration(
