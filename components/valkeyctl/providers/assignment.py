@@ -148,7 +148,10 @@ class AssignmentProvider(Provider):
     ) -> Observation | None:
         """Compare the instance with a changed spec. Return None if the inputs show all steps of the update."""
         if change.new.allow_data_loss or change.keys.intersection(self.rollout_keys):
-            return read_drift(topology, query)
+            observed = read_drift(topology, query)
+            # No server can be queried with a certificate whose Secret the program has yet to create.
+            is_rollout_hidden = observed.problem and "workload_revision" in change.keys and not change.involves_pause
+            return replace(observed, rollout=(UNKNOWN_ROLLOUT,)) if is_rollout_hidden else observed
 
         # Any update also repairs drift, which may evict or promote a member.
         refreshed = request.run.refreshed.get(request.key)

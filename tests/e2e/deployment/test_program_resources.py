@@ -96,6 +96,7 @@ def test_program_creates_and_replaces_what_the_instance_uses(
 
     use("second-password")
     rotated = stack.run("up", "--yes", timeout_s=ROLLOUT_TIMEOUT_S)
+    assert "Pods may be replaced" in rotated.output
     assert "rotated the password of default" in rotated.output
     assert len(secrets - {secret["metadata"]["name"] for secret in kube.items("secrets", namespace)}) == 3
     for pod in kube.items("pods", namespace, "app.kubernetes.io/name=valkey"):

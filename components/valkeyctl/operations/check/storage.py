@@ -298,8 +298,8 @@ def warn_of_missing_classes(change: Change) -> None:
         if missing := missing_class(name, classes):
             change.engine.warn(
                 f"{where}.storageClassName: the Kubernetes cluster has no {missing} (available: {names}). Unless "
-                "matching PersistentVolumes were created manually, the PVCs will stay Pending and `pulumi up` will "
-                "time out."
+                "the program creates it first, or matching PersistentVolumes exist, the PVCs will stay Pending and "
+                "`pulumi up` will time out."
             )
 
 
