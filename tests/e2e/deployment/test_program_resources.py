@@ -104,6 +104,6 @@ def test_program_creates_and_replaces_what_the_instance_uses(
             for login in (("default", "first-password"), ("default", "second-password"), ("app", "second-password")):
                 assert session.execute("AUTH", *login).strip() == "OK", login
     assert secret_of(kube, namespace, "cache-connection", "password") == "second-password"
-    query = "SENTINEL GET-MASTER-ADDR-BY-NAME redis-master"
+    query = "SENTINEL MASTER redis-master"
     assert "cache-s0-" in command_to_sentinel(kube, namespace, "cache-sentinel-0", query)
     stack.run("preview", "--expect-no-changes")
