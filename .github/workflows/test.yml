@@ -72,7 +72,7 @@ jobs:
       - if: failure()
         run: kubectl --namespace valkey describe pods
 
-  # The other jobs use the versions in constraints.txt, and this one shows whether the caps in pyproject.toml can be raised.
+  # The other jobs use the versions in constraints.txt, and this one tests the newest SDKs, which the library accepts.
   newest-sdk:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04

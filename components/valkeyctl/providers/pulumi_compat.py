@@ -3,18 +3,21 @@
 The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 and pulumi-kubernetes 4.34):
 
     needed                               internal that provides it                        if it is missing
-    URN of the current request           local `request` in the server's stack frame      warning
-    log lines attached to a resource     engine address in argv, the Engine gRPC stub     warning
-    more than four concurrent requests   the server's thread pool                         warning
+    log lines attached to a resource     the Engine gRPC stub                             warning
     errors without a traceback           the name `traceback` in the server's module      warning
-    state of an Output, and a new one    its `future` and related methods, constructor    error
-    inputs of a provider resource        its attributes, the `getResource` invoke         error
+    URN of the current request           local `request` in the server's stack frame      refusal
+    an end when the CLI is killed        engine address in argv                           refusal
+    more than four concurrent requests   the server's thread pool                         refusal
+    state of an Output, and a new one    its `future` and related methods, constructor    refusal
+    unknown values                       `UNKNOWN`, `contains_unknowns`                   refusal
+    inputs of a provider resource        its attributes, the `getResource` invoke         refusal
+    all keys of the stack config         two functions of `pulumi.runtime`                refusal
 
 "The server" is `python -m pulumi.dynamic`, the process in which Pulumi runs dynamic providers. Its internals are
 checked by `Run.start`; those of the program's process are checked on first use, before the first resource that needs
 them is registered. A unit test fails if another module uses any of them.
 
-Not all of these are cosmetic, so pyproject.toml caps the SDK's version (ADR 0005).
+A refusal precedes every write to an instance, so pyproject.toml accepts any later 3.x SDK (ADR 0005).
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from types import FrameType
+from types import FrameType, ModuleType
 from typing import Any, NamedTuple
 
 import grpc
@@ -83,13 +86,20 @@ def _installed_version(package: str) -> str:
         return "unknown"
 
 
+def _internal(module: ModuleType, name: str, purpose: str) -> Any:
+    """Return an undocumented member of a module of the SDK. Raises PulumiCompatError if it is missing."""
+    if not hasattr(module, name):
+        raise PulumiCompatError(f"cannot {purpose}", f"the Pulumi SDK has no {module.__name__}.{name}")
+    return getattr(module, name)
+
+
 def plain_props(props: Mapping[str, Any]) -> dict[str, Any]:
     """Return `props` without the pickled provider, which the server adds back, and with unknown values as `UNKNOWN`."""
     return {key: _mark_unknowns(value) for key, value in props.items() if key != "__provider"}
 
 
 def _mark_unknowns(value: Any) -> Any:
-    if isinstance(value, type(pulumi.UNKNOWN)):
+    if isinstance(value, type(_internal(pulumi, "UNKNOWN", "recognize unknown values"))):
         return UNKNOWN
     if isinstance(value, dict):
         return {key: _mark_unknowns(item) for key, item in value.items()}
@@ -103,7 +113,9 @@ def read_stack_config() -> tuple[dict[str, str], frozenset[str]]:
 
     `pulumi.Config` cannot list keys, so it cannot detect a misspelled one. `pulumi.runtime` exports these functions.
     """
-    return pulumi.runtime.get_config_env(), frozenset(pulumi.runtime.get_config_secret_keys_env())
+    read_values = _internal(pulumi.runtime, "get_config_env", "read the stack config")
+    read_secret_keys = _internal(pulumi.runtime, "get_config_secret_keys_env", "read the stack config")
+    return read_values(), frozenset(read_secret_keys())
 
 
 class OutputState(NamedTuple):
@@ -168,10 +180,11 @@ class ProviderInputs:
     """The inputs that a program passed to a provider resource. The SDK has no public accessor for them."""
 
     def __init__(self, provider: pulumi.ProviderResource) -> None:
-        """Start reading the provider's state from the engine. Raises PulumiCompatError."""
+        """Check the SDK. Raises PulumiCompatError."""
         _check_output_class()
         self._provider = provider
-        self._state = asyncio.ensure_future(self._read_state())
+        self._invoke = _internal(pulumi.runtime, "invoke_async", "read the inputs of the Kubernetes provider")
+        self._contains_unknowns = _internal(pulumi, "contains_unknowns", "recognize unknown values")
 
     def from_attribute(self, name: str) -> pulumi.Output[Any]:
         """Return an input with a one-word name, or None if the program omitted it. A secret stays secret.
@@ -187,7 +200,7 @@ class ProviderInputs:
                 f"cannot read `{name}` of the Kubernetes provider", "the provider resource has no such attribute"
             )
         value = asyncio.ensure_future(attribute.future(with_unknowns=True))
-        return pulumi.Output(attribute.resources(), value, _is_known(value), attribute.is_secret())
+        return pulumi.Output(attribute.resources(), value, self._is_known(value), attribute.is_secret())
 
     def from_engine(self, name: str) -> pulumi.Output[Any]:
         """Return a non-secret input by its camelCase name, or None if the program omitted it.
@@ -199,21 +212,22 @@ class ProviderInputs:
             return (await self._state).get(name)
 
         value = asyncio.ensure_future(read())
-        return pulumi.Output(self._provider.urn.resources(), value, _is_known(value))
+        return pulumi.Output(self._provider.urn.resources(), value, self._is_known(value))
+
+    @functools.cached_property
+    def _state(self) -> asyncio.Future[Mapping[str, Any]]:
+        return asyncio.ensure_future(self._read_state())
 
     async def _read_state(self) -> Mapping[str, Any]:
-        result = await pulumi.runtime.invoke_async(
-            "pulumi:pulumi:getResource", {"urn": await self._provider.urn.future()}
-        )
+        result = await self._invoke("pulumi:pulumi:getResource", {"urn": await self._provider.urn.future()})
         if "state" not in (result or {}):
             raise PulumiCompatError(
                 "cannot read the inputs of the Kubernetes provider", "pulumi:pulumi:getResource returned no state"
             )
         return result["state"]
 
-
-async def _is_known(value: asyncio.Future[Any]) -> bool:
-    return not pulumi.contains_unknowns(await value)
+    async def _is_known(self, value: asyncio.Future[Any]) -> bool:
+        return not self._contains_unknowns(await value)
 
 
 class EngineConnection:
@@ -224,7 +238,7 @@ class EngineConnection:
     """
 
     def __init__(self, address: str) -> None:
-        """Prepare a client for the engine at `host:port`; connects on first use. Raises PulumiCompatError."""
+        """Prepare a client for the engine at `host:port`; connects on first use."""
         self._address = address
         self._lock = threading.Lock()
         self._probed_at = float("-inf")
@@ -235,13 +249,17 @@ class EngineConnection:
             self._log_request = proto.LogRequest
             self._log = proto.EngineStub(grpc.insecure_channel(address)).Log
             self._log_request(severity="INFO", message="", urn="", ephemeral=False)  # Raises for an unknown field.
-        except (ImportError, AttributeError, ValueError) as error:
-            raise PulumiCompatError(
-                "cannot show progress, or stop when the Pulumi CLI is killed", f"the `Log` RPC has changed: {error}"
-            ) from error
+        except (ImportError, AttributeError, TypeError, ValueError) as error:
+            self._log = None
+            problem = PulumiCompatError("cannot show messages under their resource", f"`Log` has changed: {error}")
+            sys.stderr.write(f"{problem}\n")
 
     def log(self, message: str, severity: str, urn: str, *, ephemeral: bool) -> None:
         """Send a log line. Ignores errors, because a lost line must not abort the operation."""
+        if self._log is None:
+            if severity != "DEBUG" and not ephemeral:
+                sys.stderr.write(f"{message}\n")
+            return
         request = self._log_request(severity=severity, message=message, urn=urn, ephemeral=ephemeral)
         with contextlib.suppress(grpc.RpcError):
             self._log(request, timeout=_CALL_TIMEOUT_S)
@@ -348,18 +366,18 @@ def _accepts_connections(address: str) -> bool:
         return False
 
 
-def adapt_server() -> list[PulumiCompatError]:
-    """Adapt Pulumi's server to our providers, and return an error for each feature that is unavailable. Idempotent.
+def adapt_server() -> EngineConnection:
+    """Adapt Pulumi's server to our providers, connect to the engine, and make this process exit after it.
 
-    Call it on a thread that serves a request.
+    Call it on a thread that serves a request. Raises PulumiCompatError if an update would not be safe.
     """
-    missing: list[PulumiCompatError] = []
-    for step in (_hide_tracebacks, _enlarge_thread_pool, _check_request_urn):
-        try:
-            step()
-        except PulumiCompatError as error:
-            missing.append(error)
-    return missing
+    try:
+        _hide_tracebacks()
+    except PulumiCompatError as error:
+        sys.stderr.write(f"{error}\n")
+    _enlarge_thread_pool()
+    _check_request_urn()
+    return _connect_to_engine()
 
 
 def parse_engine_address(arguments: Sequence[str]) -> str | None:
@@ -374,7 +392,7 @@ def parse_engine_address(arguments: Sequence[str]) -> str | None:
     return None
 
 
-def connect_to_engine() -> EngineConnection:
+def _connect_to_engine() -> EngineConnection:
     """Connect to the engine, and make this process exit after it. Raises PulumiCompatError."""
     address = parse_engine_address(sys.argv[1:])
     if address is None:
@@ -407,7 +425,7 @@ def find_request_urn() -> str | None:
 def _check_request_urn() -> None:
     if find_request_urn() is None:
         raise PulumiCompatError(
-            "cannot determine the URN of a resource, so log lines appear under the stack and `--replace` is refused",
+            "cannot determine the URN of a resource, which distinguishes a moved instance from a deleted one",
             "the server for dynamic providers has no `request.urn` on its call stack",
         )
 

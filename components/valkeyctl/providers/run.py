@@ -10,14 +10,7 @@ from valkeyctl.kube.pods.volumes import Claim
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.observe.pending import PlannedTemplates
 from valkeyctl.operations.steps.updater import Observation
-from valkeyctl.providers.pulumi_compat import (
-    EngineConnection,
-    PulumiCompatError,
-    PulumiEngine,
-    adapt_server,
-    connect_to_engine,
-    find_request_urn,
-)
+from valkeyctl.providers.pulumi_compat import EngineConnection, PulumiEngine, adapt_server, find_request_urn
 from valkeyctl.providers.replace_guard import KnownConnections, KnownResources, ResourceKey
 
 
@@ -42,20 +35,11 @@ class Run:
         self.templates: dict[ResourceKey, PlannedTemplates] = {}
         self.refreshed: dict[ResourceKey, Observation] = {}
         self._engine: EngineConnection | None = None
-        self._is_started = False
 
     def start(self) -> None:
-        """Adapt the provider process, connect to the engine, and warn of each unavailable feature. Idempotent."""
-        if self._is_started:
-            return
-        self._is_started = True
-        missing = adapt_server()
-        try:
-            self._engine = connect_to_engine()
-        except PulumiCompatError as error:
-            missing.append(error)
-        for problem in missing:
-            PulumiEngine(self._engine).warn(str(problem))
+        """Adapt the provider process, and connect to the engine. Idempotent. Raises PulumiCompatError."""
+        if self._engine is None:
+            self._engine = adapt_server()
 
     @contextmanager
     def request(self, key: ResourceKey, *, in_refresh: bool = False) -> Generator[Request, None, None]:

@@ -97,35 +97,65 @@ def assert_what_cause_fix(message: str, what: str) -> None:
     assert "pulumi==" in fix
 
 
-def test_an_sdk_that_hides_the_urn_refuses_only_to_delete_declared_objects(
-    fake_engine: FakeEngine, tmp_path: Path
+@pytest.mark.parametrize(
+    ("pattern", "replacement", "what"),
+    [
+        (r"\brequest\b", "message", "URN"),
+        (r"server\.start\(\)", "del sys.argv[1:]; server.start()", "CLI is killed"),
+        (r"server\.start\(\)", "futures.ThreadPoolExecutor = type('Other', (), {}); server.start()", "more than four"),
+    ],
+    ids=["URN", "engine address", "thread pool"],
+)
+def test_a_server_without_an_essential_internal_refuses_every_request(
+    fake_engine: FakeEngine, tmp_path: Path, pattern: str, replacement: str, what: str
 ) -> None:
     data = tmp_path / "data"
     data.touch()
-    script = modified_server(tmp_path, r"\brequest\b", "message")
-    with provider_process(fake_engine.address, script=script) as (_process, stub):
-        stub.Check(with_props(provider_pb2.CheckRequest(urn=URN), "news", instance="declared"), timeout=TIMEOUT_S)
+    with provider_process(fake_engine.address, script=modified_server(tmp_path, pattern, replacement)) as (_, stub):
+        with pytest.raises(grpc.RpcError) as first:
+            create(stub)
+        with pytest.raises(grpc.RpcError) as second:
+            delete(stub, "removed", data)
+    assert_what_cause_fix(first.value.details(), what)
+    assert second.value.details() == first.value.details()
+    assert data.exists()
+
+
+def test_a_server_without_the_cosmetic_internals_works_and_still_exits(fake_engine: FakeEngine, tmp_path: Path) -> None:
+    removal = "del proto.EngineStub, globals()['traceback']; server.start()"
+    script = modified_server(tmp_path, r"server\.start\(\)", removal)
+    with provider_process(fake_engine.address, script=script) as (process, stub):
         create(stub, action="log")
-        assert_what_cause_fix(fake_engine.shown[0], "URN")
-        assert fake_engine.shown[1:] == ["halfway", "joined 2 nodes"]
-        with pytest.raises(grpc.RpcError) as refused:
-            delete(stub, "declared", data)
-        assert_what_cause_fix(refused.value.details(), "refusing to delete")
-        assert data.exists()
-        delete(stub, "removed", data)
-        assert not data.exists()
+        fake_engine.stop()
+        shown = process.communicate(timeout=TIMEOUT_S)[1].decode()
+    for text in ("cannot hide Python tracebacks", "cannot show messages", "joined 2 nodes"):
+        assert text in shown
 
 
-@pytest.mark.parametrize(
-    ("method", "changed"),
-    [("is_known", None), ("future", lambda _: None), ("__init__", lambda _, _data: None)],
-)
-def test_a_changed_output_class_is_reported(monkeypatch: pytest.MonkeyPatch, method: str, changed: object) -> None:
-    monkeypatch.setattr(pulumi.Output, method, changed)
+@pytest.mark.parametrize("method", ["__init__", "future", "is_known", "is_secret", "resources"])
+def test_a_changed_output_class_is_reported(monkeypatch: pytest.MonkeyPatch, method: str) -> None:
+    monkeypatch.delattr(pulumi.Output, method)
     pulumi_compat._check_output_class.cache_clear()
     with pytest.raises(PulumiCompatError, match=f"Output.{method}") as raised:
         pulumi_compat.output_of(mock.Mock())
     assert_what_cause_fix(str(raised.value), "known or secret")
+
+
+@pytest.mark.parametrize(
+    ("internal", "use"),
+    [
+        ("pulumi.UNKNOWN", lambda: ScriptedProvider().create({"instance": "sessions"})),
+        ("pulumi.contains_unknowns", lambda: ProviderInputs(mock.Mock())),
+        ("pulumi.runtime.invoke_async", lambda: ProviderInputs(mock.Mock())),
+        ("pulumi.runtime.get_config_env", pulumi_compat.read_stack_config),
+        ("pulumi.runtime.get_config_secret_keys_env", pulumi_compat.read_stack_config),
+    ],
+)
+def test_a_missing_member_of_the_sdk_is_reported(monkeypatch: pytest.MonkeyPatch, internal: str, use: Any) -> None:
+    monkeypatch.delattr(internal)
+    with pytest.raises(PulumiCompatError, match=internal) as raised:
+        use()
+    assert_what_cause_fix(str(raised.value), "cannot")
 
 
 def test_missing_provider_state_is_not_treated_as_omitted_input(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,6 +19,7 @@ from valkeyctl.providers import base
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.providers.pulumi_compat import PulumiCompatError
 from valkeyctl.providers.replace_guard import KnownConnections
 
 OLD_URN = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
@@ -92,6 +93,15 @@ def test_a_replacement_at_another_api_server_address_refuses_the_delete(
         assert SET in fake.objects
     finally:
         other_address.close()
+
+
+def test_a_delete_without_a_urn_is_refused_for_declared_objects(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
+    state = props(fake, objects=[])
+    as_urn(OLD_URN)
+    PreflightProvider().check({}, state)
+    as_urn("")
+    with pytest.raises(PulumiCompatError, match="refusing to delete"):
+        PreflightProvider().delete("valkey/sessions", state)
 
 
 def test_a_replacement_with_other_names_deletes_the_old_objects(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
