@@ -11,6 +11,7 @@ from pulumi import ResourceOptions
 from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.labels import config_name, connection_secret_name, secret_name
 from valkeyctl.kube.records.serialization import decode
+from valkeyctl.operations.inputs.props import endpoint_outputs, input_keys, parse_inputs
 from valkeyctl.providers.resources.assignment import PrimaryAssignment, SlotAssignment
 from valkeyctl.providers.resources.preflight import Preflight
 from valkeyctl.providers.resources.steps import Downtime, PrerequisiteGuard
@@ -23,6 +24,7 @@ from .children.prerequisites import (
     create_services,
     create_upgrade_backup,
 )
+from .children.resource_names import ResourceNames, refuse_duplicate_urn
 from .provider import access_of
 from .servers import Args, Servers
 
@@ -64,7 +66,10 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def __init__(self, servers: Servers[Args], opts: ResourceOptions | None) -> None:
         """Register the component and its `Preflight`."""
-        name = servers.instance
+        name = servers.component
+        refuse_duplicate_urn(component_type(servers.architecture), name, opts)
+        names = ResourceNames.create(name, servers.instance, opts)
+        opts = names.with_aliases(self, opts)
         inputs = servers.inputs
         super().__init__(component_type(servers.architecture), name, {}, inputs.component_options(opts))
         added = inputs.read(lambda: servers.args.added_metadata)
@@ -75,11 +80,12 @@ class ValkeyInstance(pulumi.ComponentResource):
             name,
             access.connection,
             self._resource_args,
+            component_names=names.preflight_input,
             provider_id=access.provider_id,
             opts=inputs.preflight_options(self, opts),
         )
         self._servers = servers
-        self._children = Children(self, inputs, access, servers.identity, preflight, added)
+        self._children = Children(self, inputs, access, servers.identity, preflight, added, names)
         #: The `Downtime` resource, if `_create_prerequisites` has created one.
         self._downtime: Sequence[pulumi.Resource] = ()
 
@@ -120,19 +126,24 @@ class ValkeyInstance(pulumi.ComponentResource):
         ]
         resources += [*create_upgrade_backup(children, servers, resources), *more]
         if servers.args.may_stop_pods:
-            self._downtime = [Downtime(servers.instance, children.preflight, children.options(*resources))]
+            self._downtime = [Downtime(servers.component, children.preflight, children.options(*resources))]
         # After the downtime has begun, because a Pod of the old template could not start with the new settings.
         settings = children.config_map(config_name(servers.instance), servers.derive(servers.files), *self._downtime)
-        return PrerequisiteGuard(servers.instance, children.preflight, children.options(*resources, settings))
+        return PrerequisiteGuard(servers.component, children.preflight, children.options(*resources, settings))
 
     def _set_outputs(self, assignment: SlotAssignment | PrimaryAssignment) -> None:
         """Set the outputs that all topologies share, from the spec and the resource that reconciles the servers."""
         self.namespace = self._servers.inputs.output(lambda: self._servers.args.namespace)
         self.phase = assignment.phase
         self.conditions = assignment.conditions.apply(_unhealthy)
-        self.endpoints = assignment.endpoints
+        self.endpoints = assignment.endpoints.apply(lambda endpoints: endpoints or self._endpoints_from_spec())
         names = self._servers.inputs.output(lambda: {one.user: one.name for one in self._servers.connection_secrets})
         self.connection_secrets = assignment.id.apply(lambda _: names)
         self.secret_name = self._servers.inputs.output(lambda: self._servers.password.name)
         self.secret_key = self._servers.inputs.output(lambda: self._servers.password.key)
         self.server_version = assignment.server_version
+
+    def _endpoints_from_spec(self) -> pulumi.Output[dict[str, Any]]:
+        """Return the endpoints inside Kubernetes, for mocks, which run no provider."""
+        props = pulumi.Output.all(**{key: self._resource_args.get(key) for key in input_keys()})
+        return props.apply(lambda known: endpoint_outputs(parse_inputs(known))["endpoints"])

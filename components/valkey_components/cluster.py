@@ -8,9 +8,10 @@ from typing import Any
 import pulumi
 from pulumi import ResourceOptions
 
+from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.model import Migration
 from valkeyctl.kube.labels import CLUSTER, workload_name
-from valkeyctl.kube.records.desired_state import ClusterSection
+from valkeyctl.kube.records.desired_state import ClusterSection, layout_of
 from valkeyctl.operations.inputs.instance import InstanceInputs
 from valkeyctl.providers.resources.assignment import SlotAssignment
 from valkeyctl.providers.resources.base import ResourceArgs, args_of
@@ -54,14 +55,14 @@ class ValkeyCluster(ValkeyInstance):
         """Declare the cluster.
 
         Args:
-            name: Instance name, a DNS label of at most 47 characters. It prefixes the Kubernetes object names.
-            args: The spec, which may contain Outputs. Defaults to `ClusterArgs()`: three shards with one replica each.
+            name: Resource name, and the default of `args.name`, which is a DNS label of at most 47 characters.
+            args: The spec, which may contain Outputs. Defaults to `ClusterArgs()`: three shards of three members each.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
 
         Raises:
             pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
         """
-        inputs = Inputs(f"instance {name}", ClusterArgs, args)
+        inputs = Inputs(f"instance {name}", ClusterArgs, args, opts)
         servers = ClusterServers(name, inputs, shards=inputs.spec.shards)
         super().__init__(servers, opts)
         children = self._children
@@ -84,7 +85,9 @@ class ValkeyCluster(ValkeyInstance):
             create_monitoring(children, servers, assignment)
 
         self._set_outputs(assignment)
-        self.layout = assignment.layout
+        self.layout = assignment.layout.apply(
+            lambda layout: inputs.output(servers.initial_layout) if layout is None else layout
+        )
         self.primaries = assignment.primaries
         self.register_outputs(self.summary)
 
@@ -120,6 +123,11 @@ class ClusterServers(Servers[ClusterArgs]):
             parallel_shards=field(lambda: args.rollout.max_parallel_shards),
         )
         return {**super().resource_args(), **section, **own}
+
+    def initial_layout(self) -> dict[str, str]:
+        """Return the slot layout of a new cluster, for mocks, which run no provider."""
+        slots = self._slots()
+        return dict(describe_layout(planned_layout(self.shards, None, layout_of(slots) if slots else None)))
 
     def _slots(self) -> dict[str, str] | None:
         """Return the explicit slot layout, or None if the spec has none."""

@@ -68,17 +68,17 @@ class ValkeyFailover(ValkeyReplicationGroup):
         """Declare the replication group and its Sentinels.
 
         Args:
-            name: Instance name, a DNS label of at most 43 characters, or 47 with referenced Sentinels. It prefixes the
-                Kubernetes object names.
+            name: Resource name, and the default of `args.name`, which is a DNS label of at most 43 characters, or 47
+                with referenced Sentinels.
             args: The spec, which may contain Outputs. Defaults to `FailoverArgs()`: two replicas and three Sentinels.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
 
         Raises:
             pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
         """
-        inputs = Inputs(f"instance {name}", FailoverArgs, args)
+        inputs = Inputs(f"instance {name}", FailoverArgs, args, opts)
         settings = inputs.spec.sentinel
-        if settings.reference is None and (problem := sentinel_name_problem(name)):
+        if settings.reference is None and (problem := sentinel_name_problem(inputs.spec.name or name)):
             raise pulumi.RunError(f"instance {name}: {problem}")
         inputs.refuse(lambda: quorum_problems(settings, "sentinel"))
         self._failover = FailoverServers(name, inputs)
@@ -98,7 +98,7 @@ class ValkeyFailover(ValkeyReplicationGroup):
         context = InstanceContext(
             self._children, args.paused, servers.derive(lambda: args.timeout_s), after, args.sentinel
         )
-        return ValkeySentinel(servers.instance, servers.sentinel_args(), ResourceOptions(parent=self), context=context)
+        return ValkeySentinel(servers.component, servers.sentinel_args(), ResourceOptions(parent=self), context=context)
 
 
 class FailoverServers(GroupServers[FailoverArgs]):

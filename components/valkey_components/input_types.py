@@ -343,6 +343,7 @@ class CertificateDict(TypedDict, total=False):
 class ClusterArgsDict(TypedDict, total=False):
     """The arguments of `ClusterArgs` as a dict."""
 
+    name: str | None
     namespace: Input[str]
     connection: Connection | None
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
@@ -427,6 +428,7 @@ class ExporterResourcesDict(TypedDict, total=False):
 class FailoverArgsDict(TypedDict, total=False):
     """The arguments of `FailoverArgs` as a dict."""
 
+    name: str | None
     namespace: Input[str]
     connection: Connection | None
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
@@ -617,6 +619,7 @@ class PvcDict(TypedDict, total=False):
 class ReplicaArgsDict(TypedDict, total=False):
     """The arguments of `ReplicaArgs` as a dict."""
 
+    name: str | None
     namespace: Input[str]
     connection: Connection | None
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
@@ -756,6 +759,7 @@ class SentinelDict(TypedDict, total=False):
 class SentinelArgsDict(TypedDict, total=False):
     """The arguments of `SentinelArgs` as a dict."""
 
+    name: str | None
     namespace: Input[str]
     connection: Connection | None
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]

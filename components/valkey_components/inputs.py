@@ -24,6 +24,7 @@ from valkeyctl.providers.resources.preflight import Preflight
 from .args.deferred import Deferred, UnresolvedError, given_fields, is_output, is_plain, resolver
 from .args.instance import Location
 from .args.validation import Problem, format_errors, render_path
+from .provider import default_namespace
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
@@ -61,13 +62,14 @@ class Inputs(Generic[ArgsT_co]):
             methods. The exception is `namespace`, which is always readable as a `pulumi.Input[str]`.
     """
 
-    def __init__(self, subject: str, model: type[ArgsT_co], args: object) -> None:
+    def __init__(self, subject: str, model: type[ArgsT_co], args: object, opts: ResourceOptions | None = None) -> None:
         """Validate the plain arguments, and start to resolve the others.
 
         Args:
             subject: Prefix of messages, such as `instance sessions`.
             model: The component's argument model.
             args: An instance of `model`, a map of its fields, or None for the defaults.
+            opts: The component's options, whose provider supplies the default namespace.
 
         Raises:
             pulumi.RunError: An argument is invalid, or is an Output although it decides which resources exist.
@@ -78,6 +80,10 @@ class Inputs(Generic[ArgsT_co]):
         if args is None:
             args = {}
         spec = args if isinstance(args, model) else self._validate(model, args)
+        if "namespace" not in spec.model_fields_set:
+            default = default_namespace(opts)
+            namespace = default if isinstance(default, str) else Deferred("namespace", default)
+            spec = spec.model_copy(update={"namespace": namespace})
         self._deferred = dict(_deferred_fields(spec))
         self._refuse_structural_outputs(spec)
         self._resolution = asyncio.ensure_future(self._resolve(spec)) if self._deferred else None

@@ -45,6 +45,9 @@ MAX_SENTINEL_OWNER = MAX_WORKLOAD_NAME - len(sentinel_set_name(""))
 #: The CronJob controller appends 11 characters to name a Job, whose name is a label value.
 MAX_CRON_JOB_NAME = 52
 
+#: The start of the name of each Pod's PVC.
+CLAIM_PREFIX = "data-"
+
 # RFC 1035, which is stricter than RFC 1123: a Service name starts with a letter.
 _LABEL = re.compile(r"[a-z]([a-z0-9-]*[a-z0-9])?")
 _NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
@@ -66,7 +69,7 @@ def dashboard_name(instance: str) -> str:
 
 def claim_name(workload: str, ordinal: int) -> str:
     """Return the name of a Pod's PVC: `<claim template>-<Pod>`, as the StatefulSet controller expects."""
-    return f"data-{workload}-{ordinal}"
+    return f"{CLAIM_PREFIX}{workload}-{ordinal}"
 
 
 def user_connection_secret_name(instance: str, user: str) -> str:

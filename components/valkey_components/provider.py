@@ -15,6 +15,7 @@ from typing import Any
 import pulumi
 import pulumi_kubernetes as kubernetes
 
+from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.providers import Connection
 from valkeyctl.providers.pulumi_compat import ProviderInputs
 from valkeyctl.providers.resources.base import DELETE_UNREACHABLE
@@ -31,6 +32,7 @@ _UNSUPPORTED_SETTINGS = {
     "cluster": "Pods are accessed through a kubeconfig context; set `context` to one for that cluster instead",
     "renderYamlToDirectory": "the components need running Pods to configure Valkey; remove the setting",
 }
+_ANY_OBJECT = "kubernetes:core/v1:ConfigMap"
 _STRING_INPUTS = ("cluster", "context", "kubeconfig", "namespace")
 #: Provider inputs that the engine stores as JSON: Python name → (name in the engine, default).
 _ENCODED: Mapping[str, tuple[str, Any]] = {
@@ -90,7 +92,7 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
     Raises pulumi.RunError if the provider has an unsupported setting, such as one that would create the objects in
     another cluster than the connection reaches.
     """
-    given = component.get_provider("kubernetes:core/v1:ConfigMap")
+    given = component.get_provider(_ANY_OBJECT)
     provider_name = f"{name}-kubernetes"
     opts = pulumi.ResourceOptions(parent=component)
     if isinstance(given, ManagedProvider):
@@ -108,6 +110,31 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
         )
     connection = connection or _connection_from_stack_config()
     return KubernetesAccess(ManagedProvider(provider_name, connection, opts), connection)
+
+
+def default_namespace(opts: pulumi.ResourceOptions | None) -> str | pulumi.Output[str]:
+    """Return the namespace of a component with these options whose arguments have none.
+
+    That is the `namespace` of its provider, and otherwise `valkey`. The namespace of the kubeconfig's context is not
+    used, because it differs between the machines that share a stack.
+    """
+    given = _provider_in(opts or pulumi.ResourceOptions())
+    if given is None:
+        return pulumi.Config("kubernetes").get("namespace") or DEFAULT_NAMESPACE
+    if isinstance(given, ManagedProvider):
+        return DEFAULT_NAMESPACE
+    inputs = ProviderInputs(given)
+    read = inputs.from_attribute if isinstance(given, kubernetes.Provider) else inputs.from_engine
+    return read("namespace").apply(lambda namespace: namespace or DEFAULT_NAMESPACE)
+
+
+def _provider_in(opts: pulumi.ResourceOptions) -> pulumi.ProviderResource | None:
+    """Return what `get_provider` will return once the component is registered, with the precedence of the SDK."""
+    providers = opts.providers.values() if isinstance(opts.providers, Mapping) else opts.providers
+    for provider in reversed([opts.provider, *(providers or ())]):
+        if provider is not None and provider.package == "kubernetes":
+            return provider
+    return opts.parent.get_provider(_ANY_OBJECT) if opts.parent else None
 
 
 def _portable_kubeconfig(kubeconfig: str | None) -> str | None:

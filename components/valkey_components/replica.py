@@ -29,14 +29,14 @@ class ValkeyReplica(ValkeyReplicationGroup):
         """Declare the replication group.
 
         Args:
-            name: Instance name, a DNS label of at most 47 characters. It prefixes the Kubernetes object names.
-            args: The spec, which may contain Outputs. Defaults to `ReplicaArgs()`: one replica, with Lease failover.
+            name: Resource name, and the default of `args.name`, which is a DNS label of at most 47 characters.
+            args: The spec, which may contain Outputs. Defaults to `ReplicaArgs()`: two replicas, with Lease failover.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
 
         Raises:
             pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
         """
-        super().__init__(ReplicaServers(name, Inputs(f"instance {name}", ReplicaArgs, args)), opts)
+        super().__init__(ReplicaServers(name, Inputs(f"instance {name}", ReplicaArgs, args, opts)), opts)
 
 
 class ReplicaServers(GroupServers[ReplicaArgs]):

@@ -70,7 +70,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
             workloads = create_workloads(children, servers, SHARD, prerequisites, *sentinel_workloads)
             last = children.options(children.preflight, *workloads.values(), *sentinel_monitors)
             assignment = PrimaryAssignment(
-                servers.instance, children.access.connection, self._resource_args, workloads, last
+                servers.component, children.access.connection, self._resource_args, workloads, last
             )
             create_monitoring(children, servers, assignment)
 

@@ -26,6 +26,7 @@ from .base import component_type
 from .children.context import Children, labeling
 from .children.monitoring import create_pod_monitor
 from .children.prerequisites import create_certificate
+from .children.resource_names import ResourceNames, refuse_duplicate_urn
 from .config.versions import image_warnings, is_supported_release, version_label
 from .input_types import SentinelArgsDict
 from .inputs import Inputs
@@ -98,7 +99,8 @@ class ValkeySentinel(pulumi.ComponentResource):
         """Declare the Sentinels.
 
         Args:
-            name: Name by which instances reference the set, a DNS label of at most 43 characters.
+            name: Resource name, and the default of `args.name`, by which instances reference the set. That is a DNS
+                label of at most 43 characters.
             args: The spec, which may contain Outputs. Defaults to `SentinelArgs()`: three Sentinels without volumes.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
             context: Internal. `ValkeyFailover` sets it for its own Sentinels.
@@ -107,23 +109,26 @@ class ValkeySentinel(pulumi.ComponentResource):
             pulumi.RunError: `name` or an argument is invalid, `args.networking.access` is set, or the Kubernetes
                 provider has an unsupported setting.
         """
-        if problem := sentinel_name_problem(name):
-            raise pulumi.RunError(f"invalid Sentinel set name {name!r}: {problem}")
         if context is None:
-            inputs = Inputs(f"Sentinel set {name}", SentinelArgs, args)
+            inputs = Inputs(f"Sentinel set {name}", SentinelArgs, args, opts)
+            names = ResourceNames.create(name, inputs.spec.name or name, opts)
+            if problem := sentinel_name_problem(names.instance):
+                raise pulumi.RunError(f"invalid Sentinel set name {names.instance!r}: {problem}")
             inputs.refuse(partial(_access_problems, inputs.spec))
             self._args = inputs.spec
-            opts = inputs.component_options(opts)
+            opts = inputs.component_options(names.with_aliases(self, opts))
         else:
             inputs = context.children.inputs
+            names = context.children.names
             self._args = cast("SentinelArgs", args)
+        refuse_duplicate_urn(component_type(SENTINEL), name, opts)
         super().__init__(component_type(SENTINEL), name, {}, opts)
         self._derive = inputs.derive
-        self._identity = Identity(name, self._args.namespace, owner_of(name), SENTINEL)
+        self._identity = Identity(names.instance, self._args.namespace, owner_of(names.instance), SENTINEL)
         self._pods = SentinelPods(self._identity, self._args, context.settings if context else None)
         inputs.warn(self, self._warnings)
         if context is None:
-            self._create_standalone(inputs, opts)
+            self._create_standalone(inputs, names, opts)
         else:
             self._create_children(context)
 
@@ -164,17 +169,22 @@ class ValkeySentinel(pulumi.ComponentResource):
         for warning in selector_warnings(self._args.scheduling, pod_labels, self._identity.selector):
             yield f"Sentinels of {name}: {warning}"
 
-    def _create_standalone(self, inputs: Inputs[Location], opts: ResourceOptions | None) -> None:
+    def _create_standalone(self, inputs: Inputs[Location], names: ResourceNames, opts: ResourceOptions | None) -> None:
         """Create the `Preflight` and the certificate, which an instance would provide, and then the other children."""
-        name = self._pods.set_name
+        name = names.of(self._pods.set_name)
         args = self._args
         added = inputs.read(lambda: args.added_metadata)
         access = labeling(access_of(self, name, args.connection), added)
         options = inputs.preflight_options(self, opts)
         preflight = Preflight(
-            name, access.connection, self._preflight_args(inputs), provider_id=access.provider_id, opts=options
+            name,
+            access.connection,
+            self._preflight_args(inputs),
+            component_names=names.preflight_input,
+            provider_id=access.provider_id,
+            opts=options,
         )
-        children = Children(self, inputs, access, self._identity, preflight, added)
+        children = Children(self, inputs, access, self._identity, preflight, added, names)
         with preflight.collecting_objects():
             certificate = create_certificate(children, args.tls)
             self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, after=certificate))
@@ -225,7 +235,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             volumes=field(lambda: workloads.volumes_of(args.persistence)),
         )
         self.monitor = SentinelMonitor(
-            name, children.access.connection, desired, self.workload, children.options(self.workload)
+            children.names.of(name), children.access.connection, desired, self.workload, children.options(self.workload)
         )
         # Sentinels have no agents, so only exporters can be scraped.
         if args.monitoring.pod_monitor and args.exporter.enabled:

@@ -72,7 +72,7 @@ ArgsT_co = TypeVar("ArgsT_co", bound=Args, covariant=True)
 
 
 def owner_of(name: str) -> str:
-    """Return the owner annotation of the objects of component `name`: `<organization>/<project>/<stack>/<name>`."""
+    """Return the owner annotation of the objects of instance `name`: `<organization>/<project>/<stack>/<name>`."""
     return f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}/{name}"
 
 
@@ -89,8 +89,9 @@ class Servers(Generic[ArgsT_co]):
 
     architecture: ClassVar[str]
 
-    def __init__(self, name: str, inputs: Inputs[ArgsT_co], *, shards: int = 1) -> None:
-        """Validate the names. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
+    def __init__(self, component: str, inputs: Inputs[ArgsT_co], *, shards: int = 1) -> None:
+        """Validate the names. Raises pulumi.RunError if that of the instance or the password Secret is invalid."""
+        name = inputs.spec.name or component
         if problem := instance_name_problem(name):
             raise pulumi.RunError(f"invalid Valkey instance name {name!r}: {problem}")
         args = inputs.spec
@@ -98,6 +99,8 @@ class Servers(Generic[ArgsT_co]):
         inputs.refuse(lambda: name_problems(name, args))
         self.inputs = inputs
         self.derive = inputs.derive
+        #: The component's resource name.
+        self.component = component
         self.instance = name
         self.shards = shards
         self.identity = Identity(name, args.namespace, owner_of(name), self.architecture)

@@ -137,7 +137,8 @@ def slots_moved(resource: Resource, params: Params, context: Context) -> Iterato
     if resource.type != SLOT_ASSIGNMENT:
         return
     planned = at(resource.props, "layout")
-    old = context.previous_state().get(resource.urn)
+    state = context.previous_state()
+    old = next((state[urn] for urn in (resource.urn, *resource.aliases) if urn in state), None)
     if old is None or has_unknown(planned):
         return
     previous = at(old.props, "planned_layout") or at(old.props, "layout")

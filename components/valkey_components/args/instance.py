@@ -32,7 +32,7 @@ from ..config.versions import (
     registry_problem,
     version_problem,
 )
-from ..names import cron_job_name_problem, namespace_problem, user_connection_secret_name
+from ..names import cron_job_name_problem, instance_name_problem, namespace_problem, user_connection_secret_name
 from .backup import Backup
 from .bootstrap import Bootstrap, SourceServer, bootstrap_problems
 from .deferred import Plain
@@ -430,8 +430,16 @@ def _connection(value: object) -> Connection | None:
 class Location(Model):
     """Location of an instance: the arguments that a component takes in addition to the spec."""
 
+    name: Plain[Annotated[str, checked(instance_name_problem)] | None] = Field(
+        default=None,
+        description="Name of the instance, which prefixes the names of its Kubernetes objects and hosts. Defaults to "
+        "the component's resource name. It cannot change later.",
+    )
     namespace: Annotated[StringInput, PlainValidator(_namespace)] = Field(
-        default=DEFAULT_NAMESPACE, description="Namespace of the instance. It must exist when the instance is created."
+        default=DEFAULT_NAMESPACE,
+        description="Namespace of the instance. It must exist when the instance is created, and cannot change later. "
+        "The `namespace` of the component's Kubernetes provider, or without one `kubernetes:namespace` in the stack "
+        "config, replaces the default.",
     )
     connection: Plain[Annotated[ConnectionInput | None, PlainValidator(_connection)]] = Field(
         default=None,

@@ -28,6 +28,7 @@ from ..manifests.network.services import service_annotations
 from ..manifests.pod.code import Code
 from ..names import claim_name, headless_name
 from ..provider import KubernetesAccess
+from .resource_names import ResourceNames
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import ServiceSpecArgsDict
@@ -64,6 +65,7 @@ class Children:
     identity: Identity
     preflight: Preflight
     added: pulumi.Input[AddedMetadata]
+    names: ResourceNames
 
     def options(self, *after: pulumi.Resource) -> ResourceOptions:
         """Return the options of a dynamic resource that depends on `after`, by default on `Preflight`."""
@@ -104,7 +106,7 @@ class Children:
     ) -> pulumi.Resource:
         """Create a ConfigMap that depends on `after`, by default on `Preflight`."""
         return kubernetes.core.v1.ConfigMap(
-            name, metadata=self.identity.metadata(name), data=data, opts=self.object_options(*after)
+            self.names.of(name), metadata=self.identity.metadata(name), data=data, opts=self.object_options(*after)
         )
 
     def service(
@@ -116,12 +118,12 @@ class Children:
         else:
             added = partial(service_annotations, access, name)
             metadata = self.inputs.with_metadata(self.identity.metadata(name), "annotations", added)
-        return kubernetes.core.v1.Service(name, metadata=metadata, spec=spec, opts=self.object_options())
+        return kubernetes.core.v1.Service(self.names.of(name), metadata=metadata, spec=spec, opts=self.object_options())
 
     def network_policy(self, name: str, spec: pulumi.Input[NetworkPolicySpecArgsDict]) -> pulumi.Resource:
         """Create a NetworkPolicy."""
         return kubernetes.networking.v1.NetworkPolicy(
-            name, metadata=self.identity.metadata(name), spec=spec, opts=self.object_options()
+            self.names.of(name), metadata=self.identity.metadata(name), spec=spec, opts=self.object_options()
         )
 
     def disruption_budget(
@@ -129,7 +131,7 @@ class Children:
     ) -> pulumi.Resource:
         """Create a PodDisruptionBudget. See `workloads.budget_spec`."""
         return kubernetes.policy.v1.PodDisruptionBudget(
-            name,
+            self.names.of(name),
             metadata=self.identity.metadata(name),
             spec=workloads.budget_spec(pod_labels, protects_copies=protects_copies),
             opts=self.object_options(),
@@ -140,9 +142,9 @@ class Children:
         metadata = self.identity.metadata(name)
         opts = self.object_options()
         return [
-            kubernetes.rbac.v1.Role(name, metadata=metadata, rules=rules, opts=opts),
+            kubernetes.rbac.v1.Role(self.names.of(name), metadata=metadata, rules=rules, opts=opts),
             kubernetes.rbac.v1.RoleBinding(
-                name,
+                self.names.of(name),
                 metadata=metadata,
                 role_ref={"api_group": "rbac.authorization.k8s.io", "kind": "Role", "name": name},
                 subjects=[{"kind": "ServiceAccount", "name": account, "namespace": self.identity.namespace}],
@@ -174,7 +176,7 @@ class Children:
         if shard is not None and spec.get("replicas"):
             spec["replicas"] = self.preflight.shard_size(size)
         return kubernetes.apps.v1.StatefulSet(
-            name,
+            self.names.of(name),
             metadata=identity.metadata(name, shard=shard, annotations=self._storage_annotations(persistence)),
             spec=spec,
             opts=self.object_options(*after, *claims, ignore_changes=workloads.IGNORED_CHANGES),
@@ -200,7 +202,9 @@ class Children:
         spec = workloads.claim_spec(persistence, self.inputs.derive)
         size = self.preflight.claim_size(name, self.inputs.derive(lambda: persistence.size))
         spec["resources"] = {"requests": {"storage": size}}
-        return kubernetes.core.v1.PersistentVolumeClaim(name, metadata=metadata, spec=spec, opts=opts)
+        return kubernetes.core.v1.PersistentVolumeClaim(
+            self.names.of_claim(name), metadata=metadata, spec=spec, opts=opts
+        )
 
     def backup_claim(self, metadata: ObjectMetaArgsDict, spec: pulumi.Input[Any]) -> pulumi.Resource:
         """Create a PVC that a destroy keeps. `Preflight` does not get it, because it treats each PVC as a member's."""
@@ -208,7 +212,7 @@ class Children:
         opts.retain_on_delete = True
         opts.transformations = [self._add_metadata]
         name = cast("Mapping[str, str]", metadata)["name"]
-        return kubernetes.core.v1.PersistentVolumeClaim(name, metadata=metadata, spec=spec, opts=opts)
+        return kubernetes.core.v1.PersistentVolumeClaim(self.names.of(name), metadata=metadata, spec=spec, opts=opts)
 
     def code(self, family: str, code: Callable[[], Code]) -> pulumi.Resource:
         """Create the immutable ConfigMap with `code`, which may read arguments that are Outputs."""
@@ -224,7 +228,7 @@ class Children:
             digest=derive(lambda: code().digest),
         )
         self.preflight.add_object("v1", "ConfigMap", args.config_map)
-        return PodCode(self.access.connection, args, self.options())
+        return PodCode(self.names.of(family), self.access.connection, args, self.options())
 
     def passwords(
         self, target: str, client_secret: str | None, rotate: pulumi.Input[str | None]
@@ -235,9 +239,11 @@ class Children:
         location = SecretLocation(self.access.connection, identity.namespace, identity.owner, identity.labels())
         for name in filter(None, (client_secret, system_secret)):
             self.preflight.add_object("v1", "Secret", name)
-        clients = [Password(client_secret, location, self.options())] if client_secret else []
+        clients: list[pulumi.Resource] = []
+        if client_secret:
+            clients.append(Password(self.names.of(client_secret), client_secret, location, self.options()))
         system = SystemPasswords(
-            system_secret,
+            self.names.of(system_secret),
             location,
             target=target,
             sentinels=identity.architecture == SENTINEL,

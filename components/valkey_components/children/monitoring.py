@@ -56,7 +56,9 @@ def create_monitoring(children: Children, servers: Servers[Args], assignment: pu
             servers.identity.metadata(name), "labels", lambda: {**DASHBOARD_LABELS, **settings.labels}
         )
         data = namespace.apply(lambda known: dashboard_data(known, instance))
-        kubernetes.core.v1.ConfigMap(name, metadata=metadata, data=data, opts=children.object_options())
+        kubernetes.core.v1.ConfigMap(
+            children.names.of(name), metadata=metadata, data=data, opts=children.object_options()
+        )
 
 
 def create_pod_monitor(
@@ -103,7 +105,9 @@ def _create_custom_resource(
 ) -> None:
     metadata: Any = children.inputs.with_metadata(children.identity.metadata(name), "labels", lambda: settings.labels)
     opts = children.object_options(*after)
-    kubernetes.apiextensions.CustomResource(name, API_VERSION, kind, metadata=metadata, spec=spec, opts=opts)
+    kubernetes.apiextensions.CustomResource(
+        children.names.of(name), API_VERSION, kind, metadata=metadata, spec=spec, opts=opts
+    )
 
 
 def _discovered(pod_label: str) -> str:

@@ -96,11 +96,16 @@ def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resou
         lambda known: certificate_spec(decode(TlsInputs, known[0]), known[1], with_added(owned, known[2]))
     )
     certificate = kubernetes.apiextensions.CustomResource(
-        name, CERT_MANAGER_API, "Certificate", metadata=metadata, spec=spec, opts=children.object_options()
+        children.names.of(name),
+        CERT_MANAGER_API,
+        "Certificate",
+        metadata=metadata,
+        spec=spec,
+        opts=children.object_options(),
     )
     # cert-manager would overwrite a foreign Secret, and never deletes its own. `Preflight` prevents both.
     children.preflight.add_object("v1", "Secret", name)
-    return [IssuedCertificate(name, children.preflight, children.options(certificate))]
+    return [IssuedCertificate(children.names.of(name), children.preflight, children.options(certificate))]
 
 
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
@@ -114,7 +119,10 @@ def create_agent_resources(children: Children, servers: Servers[Args]) -> list[p
     return [
         children.code(name, lambda: servers.code),
         kubernetes.core.v1.ServiceAccount(
-            name, metadata=servers.identity.metadata(name), automount_service_account_token=False, opts=opts
+            children.names.of(name),
+            metadata=servers.identity.metadata(name),
+            automount_service_account_token=False,
+            opts=opts,
         ),
         *children.role(name, rules, account=name),
         *(_create_admission_policies(servers, opts) if servers.args.agent.admission_policy else ()),
@@ -128,7 +136,7 @@ def _create_admission_policies(servers: Servers[Args], opts: ResourceOptions) ->
     copies = servers.derive(lambda: [one for spec in servers.connection_secrets for one in spec.namespaces])
     resources: list[pulumi.Resource] = []
     for policy in admission.write_policies(servers.instance, cluster=servers.args.cluster_mode):
-        name = f"{agent_name(servers.instance)}-{policy.resource}"
+        name = f"{agent_name(servers.component)}-{policy.resource}"
         metadata = servers.identity.cluster_metadata(namespace.apply(policy.name))
         others = copies if policy.resource == "secrets" else []
         spec = pulumi.Output.all(namespace, others).apply(lambda known, policy=policy: policy.spec(*known))
@@ -176,7 +184,10 @@ def create_jobs(
     opts = children.object_options(*shared, *secrets)
     resources = shared + [
         kubernetes.batch.v1.CronJob(
-            name, metadata=servers.identity.metadata(name), spec=admitted(name, servers.derive(spec)), opts=opts
+            children.names.of(name),
+            metadata=servers.identity.metadata(name),
+            spec=admitted(name, servers.derive(spec)),
+            opts=opts,
         )
         for name, spec in servers.cron_jobs().items()
     ]
@@ -184,7 +195,7 @@ def create_jobs(
         keys = {"destination", *JobSettings.model_fields} - {"resources"}
         settings = servers.derive(lambda: backup.model_dump(include=keys, by_alias=True, exclude_defaults=True))
         after = children.options(*resources)
-        resources.append(BackupDestination(servers.instance, children.preflight, after, settings=settings))
+        resources.append(BackupDestination(servers.component, children.preflight, after, settings=settings))
     return resources
 
 
@@ -220,7 +231,10 @@ def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulu
         children.code(name, lambda: job_code(servers.instance)),
         children.config_map(job_status_name(servers.instance), None),  # The Jobs own its data.
         kubernetes.core.v1.ServiceAccount(
-            name, metadata=metadata, automount_service_account_token=False, opts=children.object_options()
+            children.names.of(name),
+            metadata=metadata,
+            automount_service_account_token=False,
+            opts=children.object_options(),
         ),
         *children.role(name, list(rules), account=name),
     ]
@@ -243,4 +257,4 @@ def create_upgrade_backup(
     if args.backup is None or not args.backup.before_upgrade:
         return []
     image = derive(lambda: args.server_image)
-    return [UpgradeBackup(servers.instance, children.preflight, children.options(*after), image=image)]
+    return [UpgradeBackup(servers.component, children.preflight, children.options(*after), image=image)]

@@ -44,4 +44,6 @@ def _create_deployment(
         servers.instance, member, children.preflight.admitted(workload_name(servers.instance, 0), template)
     )
     metadata = servers.identity.metadata(name, shard=member.shard, annotations=NO_WAIT)
-    return kubernetes.apps.v1.Deployment(name, metadata=metadata, spec=spec, opts=children.object_options(*after))
+    return kubernetes.apps.v1.Deployment(
+        children.names.of(name), metadata=metadata, spec=spec, opts=children.object_options(*after)
+    )

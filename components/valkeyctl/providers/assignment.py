@@ -116,7 +116,7 @@ class AssignmentProvider(Provider):
         change = SpecChange.of(olds, news)
         preview.log_unchanged_bootstrap(change, engine)
         new = change.new
-        if request.run.has_downtime.get(new.owner):
+        if request.run.has_downtime.get(request.instance_key(new.owner)):
             return True
         preview.log_changed_inputs(change, engine)
 
@@ -124,7 +124,7 @@ class AssignmentProvider(Provider):
         pending = PendingWrites(
             new.workload_revision,
             request.run.templates.get(request.key, {}),
-            request.run.outdated_claims.get(new.owner, ()),
+            request.run.outdated_claims.get(request.instance_key(new.owner), ()),
         )
         query = DriftQuery(is_formed(olds), pending, moving=change.moving, spec_changed=bool(change.keys))
         with ThreadPoolExecutor(max_workers=1) as pool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 
 from pulumi import dynamic
 
@@ -62,13 +63,14 @@ class PreflightProvider(Provider):
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
         change = _change(olds, news, request)
+        _refuse_duplicate(change, request)
         results = chain.check(change)
         if results is None:
             observed = {key: olds[key] for key in OBSERVED_KEYS if key in olds}
         else:
             observed = results.inputs
-            request.run.has_downtime[change.new.owner] = results.has_downtime
-            request.run.outdated_claims[change.new.owner] = results.outdated_claims
+            request.run.has_downtime[request.instance_key(change.new.owner)] = results.has_downtime
+            request.run.outdated_claims[request.instance_key(change.new.owner)] = results.outdated_claims
         inputs = {key: value for key, value in news.items() if key not in ("provider_id", "job_templates")}
         return {**inputs, "former_owners": list(change.new.former_owners), **observed}
 
@@ -111,6 +113,21 @@ class PreflightProvider(Provider):
     def on_delete(self, props: Props, request: Request) -> None:
         """Delete what remains of the instance after all its other resources are gone, except for PVCs. Idempotent."""
         delete_leftovers(_change({}, props, request))
+
+
+def _refuse_duplicate(change: Change, request: Request) -> None:
+    """Raise ChangeRefusedError if another component declares the same instance or connection Secret.
+
+    Instances of one name have the same owner annotation, so the ownership check would pass.
+    """
+    new = change.new
+    if not request.key.server or "namespace" in new.unknown:
+        return
+    resources = request.run.resources
+    resources.reserve(replace(request.key, kind="instance"), request.urn)
+    for secret in new.connection_secrets:
+        for namespace in secret.locations(new.namespace):
+            resources.reserve(replace(request.key, kind="Secret", namespace=namespace, name=secret.name), request.urn)
 
 
 def _outputs(news: Props, change: Change) -> Props:

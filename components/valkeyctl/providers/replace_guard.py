@@ -85,7 +85,7 @@ class ResourceKey:
     """The identity of a resource: the objects that its inputs name, whatever its URN.
 
     Attributes:
-        kind: The name of the provider class.
+        kind: The name of the provider class, or the kind of what several resources share.
         server: The address of the API server, or "" if it cannot be determined.
         shard: The number of a `ShardGuard`'s shard. None for other resources.
     """
@@ -128,6 +128,7 @@ class KnownResources:
         self._read_as: dict[ResourceKey, str] = {}
         self._declared_as: dict[ResourceKey, set[str]] = {}
         self._in_state: set[ResourceKey] = set()
+        self._reserved_by: dict[ResourceKey, str] = {}
 
     def record_read(self, key: ResourceKey, urn: str) -> None:
         """Record that a refresh has found the resource in Pulumi's state."""
@@ -156,6 +157,16 @@ class KnownResources:
         """
         return key in self._in_state
 
+    def reserve(self, key: ResourceKey, urn: str) -> None:
+        """Record that the resource `urn` writes `key`. Idempotent. Raises ChangeRefusedError if another one does."""
+        first = self._reserved_by.setdefault(key, urn)
+        if first != urn:
+            raise ChangeRefusedError(
+                f"two components declare the {key.kind} {key.namespace}/{key.name}",
+                cause=f"{first} and {urn} would overwrite each other's objects",
+                remedy="Give one of them another `name`, or use separate namespaces.",
+            )
+
     def refuse_move(self, key: ResourceKey, urn: str) -> None:
         """Raise ChangeRefusedError if the state has the objects of a new resource under another URN."""
         previous = self._read_as.get(key, urn)
@@ -165,8 +176,9 @@ class KnownResources:
                 cause=f"Pulumi would create {urn} and then delete the old URN, which would delete the same objects "
                 "and their data",
                 where=key.name,
-                remedy="Add the old parent to the component's options: `aliases=[pulumi.Alias(parent=…)]`, with "
-                "`pulumi.ROOT_STACK_RESOURCE` if it had no parent.",
+                remedy="If the component has moved, add `aliases=[pulumi.Alias(name=…, parent=…)]` with its old name "
+                "and parent to its options, or with `pulumi.ROOT_STACK_RESOURCE` if it had no parent. If two "
+                "components declare the instance, give the new one another `name` or `namespace`.",
             )
 
     def is_replaced_by_itself(self, key: ResourceKey, urn: str) -> bool:

@@ -20,7 +20,7 @@ class Run:
     These facts are not outputs: they hold for one run only, and a delete receives the outputs of an earlier one.
 
     Attributes:
-        has_downtime: Whether `Preflight` has planned a downtime, by the instance's owner annotation. The resources that
+        has_downtime: Whether `Preflight` has planned a downtime, by `Request.instance_key`. The resources that
             would preview a rolling update then skip that: none takes place, and they could not connect to the old Pods.
         outdated_claims: The PVCs that `Preflight` will mark for replacement, by the same key.
         templates: The Pod templates that Pulumi will write, by the resource that rolls them out and by workload.
@@ -30,8 +30,8 @@ class Run:
     def __init__(self) -> None:
         self.connections = KnownConnections()
         self.resources = KnownResources()
-        self.has_downtime: dict[str, bool] = {}
-        self.outdated_claims: dict[str, Sequence[Claim]] = {}
+        self.has_downtime: dict[ResourceKey, bool] = {}
+        self.outdated_claims: dict[ResourceKey, Sequence[Claim]] = {}
         self.templates: dict[ResourceKey, PlannedTemplates] = {}
         self.refreshed: dict[ResourceKey, Observation] = {}
         self._engine: EngineConnection | None = None
@@ -64,3 +64,7 @@ class Request:
     engine: Engine
     urn: str = ""
     in_refresh: bool = False
+
+    def instance_key(self, owner: str) -> ResourceKey:
+        """Return a key that all resources of the instance share. The owner annotation is unique only in a namespace."""
+        return ResourceKey("instance", self.key.server, self.key.namespace, owner, None)

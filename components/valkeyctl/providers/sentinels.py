@@ -32,7 +32,7 @@ class SentinelMonitorProvider(Provider):
         if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         new = decode_props(SentinelInputs, news)
-        if request.run.has_downtime.get(new.owner):
+        if request.run.has_downtime.get(request.instance_key(new.owner)):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         spec_changed = bool(changed(olds, news, DECLARED_KEYS))
         # `Preflight` previews a resume.

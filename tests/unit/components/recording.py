@@ -39,6 +39,8 @@ class Registered:
     retain_on_delete: bool | None
     #: Type aliases of the resource. Its children inherit them.
     also_of_type: tuple[str, ...] = ()
+    #: The names in the resource's aliases.
+    also_named: tuple[str, ...] = ()
     #: The resources on which individual inputs depend.
     property_dependencies: frozenset[str] = frozenset()
     #: The size of the registration, which includes the inputs and the URNs of all dependencies.
@@ -195,6 +197,7 @@ def _registered(request: Any) -> Registered:
         ignore_changes=tuple(request.ignoreChanges),
         retain_on_delete=request.retainOnDelete if request.HasField("retainOnDelete") else None,
         also_of_type=tuple(alias.spec.type for alias in request.aliases),
+        also_named=tuple(alias.spec.name for alias in request.aliases if alias.spec.name),
         size_bytes=request.ByteSize(),
         property_dependencies=frozenset(
             _label(urn) for one in request.propertyDependencies.values() for urn in one.urns

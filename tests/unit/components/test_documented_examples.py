@@ -2,6 +2,8 @@
 
 import re
 import runpy
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +39,17 @@ def test_readme_program_deploys_a_cluster(tmp_path: Path, monkeypatch: pytest.Mo
     assert {shard["metadata"]["namespace"] for shard in shards} == {"shop"}
     assert program.outputs == {"secret": "sessions-connection"}
     assert program.warnings == []
+
+
+def test_unit_test_of_the_guide_passes(tmp_path: Path) -> None:
+    """It gets a process of its own, because it sets the mocks on import."""
+    source = code_block("docs/how-to/use-components.md", "Test your program", "python")
+    (tmp_path / "test_cache.py").write_text(source)
+    result = subprocess.run(
+        [sys.executable, "-m", "unittest"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stderr
+    assert "Ran 1 test" in result.stderr
 
 
 def test_readme_config_deploys_every_topology() -> None:

@@ -14,6 +14,8 @@ from tests.unit.operations.changes import change
 from tests.unit.providers.instance import OBJECTS, OTHER, OWNER, SECRET, SET, STATUS, props
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.check.immutable import refuse_replaced_provider
 from valkeyctl.providers import base
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
@@ -42,13 +44,34 @@ def test_new_parent_without_alias_is_refused_at_preview(fake: FakeApi, as_urn: C
     as_urn(OLD_URN)
     state = props(fake, objects=[])
     PreflightProvider().read("valkey/sessions", state)
-    assert PreflightProvider().check(state, state).failures == []
     as_urn(NEW_URN)
     [failure] = PreflightProvider().check({}, state).failures
     assert OLD_URN in failure.reason
-    assert "aliases=[pulumi.Alias(parent=…)]" in failure.reason
+    assert "aliases=[pulumi.Alias(name=…, parent=…)]" in failure.reason
     # With an alias, Pulumi passes the old inputs.
     assert PreflightProvider().check(state, state).failures == []
+
+
+@pytest.mark.parametrize(
+    ("namespaces", "copies", "duplicate"),
+    [
+        (["valkey", "valkey"], [], "instance valkey/sessions"),
+        (["valkey", "other"], ["shop"], "Secret shop/sessions-connection"),
+        (["valkey", "other"], [], None),
+        ([rpc.UNKNOWN, rpc.UNKNOWN], [], None),
+    ],
+)
+def test_two_components_may_share_a_name_but_no_object(
+    fake: FakeApi, as_urn: Callable[[str], None], namespaces: list[str], copies: list[str], duplicate: str | None
+) -> None:
+    secret = encode(ConnectionSecretSpec(name="sessions-connection", user="default", namespaces=tuple(copies)))
+    failures: list[Any] = []
+    for urn, namespace in zip((OLD_URN, NEW_URN), namespaces, strict=True):
+        as_urn(urn)
+        news = props(fake, objects=[], namespace=namespace, connection_secrets=[secret])
+        failures += PreflightProvider().check({}, news).failures
+    expected = [f"two components declare the {duplicate}"] if duplicate else []
+    assert [failure.reason.splitlines()[0] for failure in failures] == expected
 
 
 def test_delete_of_old_urn_is_refused_without_refresh(fake: FakeApi, as_urn: Callable[[str], None]) -> None:

@@ -59,6 +59,7 @@ PARTIAL_CHECK, CHECK, CREATE, UPDATE = Phase
 #: The checks that the instance exists where the inputs say, and belongs to this stack.
 IDENTITY_CHECKS = (
     Check(immutable.refuse_move, PARTIAL_CHECK | CHECK),
+    Check(immutable.refuse_unaliased_claims, PARTIAL_CHECK | CHECK),
     Check(immutable.refuse_replaced_provider, PARTIAL_CHECK | CHECK),
     Check(immutable.refuse_workload_kind_change, PARTIAL_CHECK | CHECK),
     Check(immutable.refuse_access_change, PARTIAL_CHECK | CHECK),

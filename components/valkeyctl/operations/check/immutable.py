@@ -299,20 +299,38 @@ def refuse_move(change: Change) -> None:
     if before and after and before != after:
         raise ChangeRefusedError(
             f"cannot move the instance from namespace {before} to {after}",
-            where="kubernetes.namespace",
+            where="namespace",
             cause=_RECREATED_EMPTY,
-            remedy="Revert the change. To move the instance, create a new stack with the other namespace and copy the "
-            "data. To discard the data, run `pulumi destroy` first.",
+            remedy=f'Add `namespace="{before}"` to the arguments of the component, or revert `kubernetes.namespace` in '
+            "the stack config. To move the instance, create another one and copy the data. To discard the data, run "
+            "`pulumi destroy` first.",
         )
-    before = change.old.instance
-    after = change.new.instance
+    before = change.old.name_argument
+    after = change.new.name_argument
     if before and after and before != after:
         raise ChangeRefusedError(
             f"cannot rename the instance from {before} to {after}",
             where=after,
             cause=_RECREATED_EMPTY,
-            remedy=f"Rename the component back to {before} and remove the alias. To use another name, create a new "
+            remedy=f'Add `name="{before}"` to the arguments of the component. To use another name, create a new '
             "instance, copy the data, and then remove this one.",
+        )
+
+
+def refuse_unaliased_claims(change: Change) -> None:
+    """Raise ChangeRefusedError if a component with PVCs is renamed by an alias that it cannot pass on to them.
+
+    Such an alias is an Output, or comes from a renamed parent or a transform (ADR 5).
+    """
+    old = change.old
+    new = change.new
+    before = old.component_names[0] if old.component_names else old.name_argument
+    if old.claims and before not in (new.component_names or (new.name_argument,)):
+        raise ChangeRefusedError(
+            f"cannot rename the component {before} without an alias of its own",
+            where=new.name_argument,
+            cause="its PVCs would get new URNs, and Pulumi would delete them under the old ones",
+            remedy=f'Add `pulumi.Alias(name="{before}")` to the `aliases` of the component.',
         )
 
 

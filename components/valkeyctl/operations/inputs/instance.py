@@ -17,6 +17,7 @@ from valkeyctl.kube.labels import (
     SHARD_LABEL,
     VERSION_LABEL,
     WorkloadKind,
+    sentinel_set_name,
 )
 from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.records.desired_state import (
@@ -92,6 +93,7 @@ class InstanceInputs(AssignmentInputs):
 
     Attributes:
         former_owners: The previous names of a renamed stack.
+        component_names: The component's resource name, then those in its aliases. Empty for only `name_argument`.
         objects: The Kubernetes objects that the instance writes. A name may be unknown.
         pod_templates: One for each kind of Pod, which the API server validates in a dry run.
         job_templates: The same for each CronJob, with its spec as the template. Only `check` receives them.
@@ -107,6 +109,7 @@ class InstanceInputs(AssignmentInputs):
     """
 
     former_owners: tuple[str, ...] = ()
+    component_names: tuple[str, ...] = ()
     objects: tuple[ObjectRef, ...] = ()
     pod_templates: tuple[PodTemplate, ...] = ()
     job_templates: tuple[PodTemplate, ...] = ()
@@ -131,6 +134,11 @@ class InstanceInputs(AssignmentInputs):
     def has_servers(self) -> bool:
         """Whether this is an instance with servers, as opposed to a standalone set of Sentinels."""
         return self.architecture != SENTINEL
+
+    @property
+    def name_argument(self) -> str:
+        """The component's argument `name`. For a set of Sentinels, `instance` adds a suffix to it."""
+        return self.instance if self.has_servers else self.instance.removesuffix(sentinel_set_name(""))
 
     @property
     def is_replication_group(self) -> bool:

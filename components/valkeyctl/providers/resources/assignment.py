@@ -60,7 +60,7 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     phase: pulumi.Output[str]
     conditions: pulumi.Output[list[dict[str, str]]]
     endpoints: pulumi.Output[dict[str, Any]]
-    layout: pulumi.Output[dict[str, str]]
+    layout: pulumi.Output[dict[str, str] | None]
     primaries: pulumi.Output[dict[str, str]]
     server_version: pulumi.Output[str]
 
@@ -117,5 +117,5 @@ class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor")
     def __init__(
         self, name: str, connection: Connection, args: ResourceArgs, workload: Workload, opts: pulumi.ResourceOptions
     ) -> None:
-        props = connection.props() | dict(args) | templates_input({name: workload})
+        props = connection.props() | dict(args) | templates_input({args["set_name"]: workload})
         super().__init__(ProviderReference("sentinels:SentinelMonitorProvider"), name, props, with_secret_outputs(opts))

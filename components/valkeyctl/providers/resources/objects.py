@@ -77,13 +77,13 @@ class SecretLocation:
 
 
 class Password(dynamic.Resource, module="valkey", name="Password"):
-    """A generated password, stored under the key `password` in the Secret `name`. An existing one is kept.
+    """A generated password, stored under the key `password` in the Secret `secret`. An existing one is kept.
 
     The password never enters Pulumi's state.
     """
 
-    def __init__(self, name: str, location: SecretLocation, opts: pulumi.ResourceOptions) -> None:
-        props = {**location.props(), "secret_name": name, "keys": [PASSWORD_KEY]}
+    def __init__(self, name: str, secret: str, location: SecretLocation, opts: pulumi.ResourceOptions) -> None:
+        props = {**location.props(), "secret_name": secret, "keys": [PASSWORD_KEY]}
         super().__init__(ProviderReference("password:PasswordProvider"), name, props, with_secret_outputs(opts))
 
 
@@ -153,10 +153,10 @@ class PodCode(dynamic.Resource, module="valkey", name="PodCode"):
     it. It would also store several hundred kilobytes in the state twice, and compare them character by character.
     """
 
-    def __init__(self, connection: Connection, args: PodCodeArgs, opts: pulumi.ResourceOptions) -> None:
+    def __init__(self, name: str, connection: Connection, args: PodCodeArgs, opts: pulumi.ResourceOptions) -> None:
         super().__init__(
             ProviderReference("code:PodCodeProvider"),
-            args.family,
+            name,
             connection.props() | vars(args),
             with_secret_outputs(opts),
         )

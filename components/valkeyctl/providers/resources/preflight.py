@@ -117,13 +117,14 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         connection: Connection,
         args: ResourceArgs,
         *,
+        component_names: Sequence[str] | None,
         provider_id: pulumi.Input[str] | None,
         opts: pulumi.ResourceOptions,
     ) -> None:
         """Declare the checks. They start when the block of `collecting_objects` ends.
 
-        `args` are fields of `InstanceInputs`. `provider_id` is the ID of the program's Kubernetes provider, if
-        `connection` is derived from it.
+        `args` and `component_names` are fields of `InstanceInputs`. `provider_id` is the ID of the program's Kubernetes
+        provider, if `connection` is derived from it.
         """
         self.connection = connection
         self.args = stored_form(args)
@@ -134,6 +135,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             **connection.props(),
             **self.args,
             "objects": self._all_objects,
+            "component_names": component_names,
             "provider_id": provider_id,
             **dict.fromkeys(("larger_claims", *OBSERVED_KEYS)),
         }

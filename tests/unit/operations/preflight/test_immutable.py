@@ -251,8 +251,8 @@ def test_owners_include_former_stack_names() -> None:
 @pytest.mark.parametrize(
     ("key", "message", "remedy"),
     [
-        ("namespace", "from namespace former to other", "pulumi destroy"),
-        ("instance", "rename the instance from former to other", "Rename the component back to former"),
+        ("namespace", "from namespace former to other", 'namespace="former"'),
+        ("instance", "rename the instance from former to other", 'name="former"'),
     ],
 )
 def test_namespace_or_instance_name_change_is_refused(key: str, message: str, remedy: str) -> None:
