@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.e2e.harness.environment import CHECKOUT
 from tests.releases import commits
 
-RELEASE = "0.3.0"
+RELEASE = "0.4.0"
 """The release with which the benchmarks compare the working tree."""
 MAX_EXTRA_S = 1
 """The seconds that a command, or the start of a Pod, may take longer than with `RELEASE`."""

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from dev.bench.checkout import RELEASE, checkout
+from dev.bench.checkout import checkout
 from dev.bench.namespaces import temporary_sandbox
 from dev.bench.record import argument_parser, core_ms, parse_shapes, print_sample, save
 from dev.bench.table import Row, report
@@ -97,7 +97,7 @@ def main() -> int:
     parser.add_argument("--shapes", default="3x1,12x1", help="shards x replicas (default: %(default)s)")
     arguments = parser.parse_args()
     samples: list[Sample] = []
-    with checkout(RELEASE) as release:
+    with checkout("0.3.0") as release:
         for shards, replicas in parse_shapes(arguments.shapes):
             for folder in (CHECKOUT, release):
                 with temporary_sandbox(Kube(), "extra-copy", folder) as sandbox:

@@ -8,8 +8,10 @@ only the slot that a `MOVED` names.
 """
 
 import os
+import re
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -47,22 +49,27 @@ QUICK_UPDATES = (NO_OP, SWITCHOVER)
 #: The number of successive Pod starts for which a command waits. Each has an allowance of its own.
 POD_STARTS = {"create": 1, "scale-out": 1, "rollout": 4}
 ROLLOUT, DELETION, SILENCE = "rollout", "delete a primary's Pod", "write gap of a silent Pod"
-#: The targets of `--disruptions`. The ratios refer to release 0.3.0.
-MAX_RATIOS = {ROLLOUT: 1 / 2, DELETION: 1 / 3}
+#: The targets of the commands and of `--disruptions`, by the release to which they refer.
+MAX_RATIOS = {"0.4.0": {ROLLOUT: 0.55, "create": 0.75, "scale-in": 0.7, NO_OP: 0.75}}
+MAX_DISRUPTION_RATIOS = {"0.3.0": {ROLLOUT: 1 / 2, DELETION: 1 / 3}}
 MAX_GAPS_S = {SILENCE: 4}
 SMALL_VALUE_BYTES = 100
 SILENCE_S = 15
+REQUEST_METRIC = re.compile(r'^apiserver_request_total\{.*,resource="(\w*)".*,verb="(\w+)".*\} (\S+)$', re.MULTILINE)
+LISTED_RESOURCES = ("pods", "statefulsets")
 
 
 @dataclass(frozen=True)
 class Sample:
-    """One operation of one revision."""
+    """One operation of one revision. `requests` counts the API requests of all clients, and `lists` some of them."""
 
     revision: str
     operation: str
     wall_s: float
     cpu_s: float
     core_ms: float = field(default_factory=core_ms)
+    requests: int = 0
+    lists: dict[str, int] = field(default_factory=dict[str, int])
 
 
 def measure(sandbox: Sandbox, revision: str, keys: int, updates: Sequence[str]) -> Iterator[Sample]:
@@ -125,12 +132,26 @@ def _replace_pods(sandbox: Sandbox, pods: Sequence[str]) -> None:
 
 
 def _timed(revision: str, operation: str, action: Callable[[], object]) -> Sample:
+    requests_before = _count_requests()
     started = time.monotonic()
     busy_before = _busy_s()
     action()
-    sample = Sample(revision, operation, round(time.monotonic() - started, 2), round(_busy_s() - busy_before, 2))
+    wall_s = round(time.monotonic() - started, 2)
+    cpu_s = round(_busy_s() - busy_before, 2)
+    requests = _count_requests() - requests_before
+    lists = {resource: requests[resource, "LIST"] for resource in LISTED_RESOURCES}
+    sample = Sample(revision, operation, wall_s, cpu_s, requests=requests.total(), lists=lists)
     print_sample(sample)
     return sample
+
+
+def _count_requests() -> Counter[tuple[str, str]]:
+    """Return the requests that the API server has completed since it started, by resource and verb."""
+    metrics = Kube().kubectl("default", "get", "--raw", "/metrics")
+    requests = Counter[tuple[str, str]]()
+    for resource, verb, count in REQUEST_METRIC.findall(metrics):
+        requests[resource, verb] += int(float(count))
+    return requests
 
 
 def _busy_s() -> float:
@@ -153,7 +174,10 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
         theirs = (operation, revision)
         if revision != WORKING_TREE:
             allowed_s = MAX_EXTRA_S * (1 + POD_STARTS.get(operation, 0))
-            table.append(Row(f"{name}: wall", "s", wall[ours], wall[theirs], max_extra=allowed_s))
+            if ratio := MAX_RATIOS.get(revision, {}).get(operation):
+                table.append(Row(f"{name}: wall", "s", wall[ours], wall[theirs], max_ratio=ratio))
+            else:
+                table.append(Row(f"{name}: wall", "s", wall[ours], wall[theirs], max_extra=allowed_s))
             table.append(Row(f"{name}: CPU", "s", cpu[ours], cpu[theirs]))
     switchover = wall[SWITCHOVER, WORKING_TREE]
     no_op = wall[NO_OP, WORKING_TREE]
@@ -172,7 +196,7 @@ def disruption_rows(samples: Sequence[Sample]) -> list[Row]:
             wall[operation, WORKING_TREE],
             baseline,
             at_most=MAX_GAPS_S.get(operation),
-            max_ratio=MAX_RATIOS.get(operation) if revision == RELEASE else None,
+            max_ratio=MAX_DISRUPTION_RATIOS.get(revision, {}).get(operation),
         )
         for (operation, revision), baseline in wall.items()
         if revision != WORKING_TREE

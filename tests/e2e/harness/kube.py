@@ -183,13 +183,14 @@ class Kube:
         result = self.execute(namespace, pod, command, **more)
         return result if result.out or result.code else self.execute(namespace, pod, command, **more)
 
-    def kubectl(self, namespace: str, *arguments: str, timeout_s: float = 30) -> None:
+    def kubectl(self, namespace: str, *arguments: str, timeout_s: float = 30) -> str:
         """Run kubectl, so that the changed fields belong to kubectl's field manager, as after a manual edit.
 
-        Raises AssertionError if kubectl fails.
+        Returns its output. Raises AssertionError if kubectl fails.
         """
         result = _kubectl(["-n", namespace, *arguments], timeout_s=timeout_s)
         assert result.code == 0, f"kubectl {' '.join(arguments)}: {result.err}"
+        return result.out
 
     def snapshot(self, namespace: str) -> dict[str, Object]:
         """Return the objects in a namespace by `kind/name`, for checking that nothing was modified.
