@@ -5,13 +5,14 @@ import time
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
-from unittest.mock import ANY, Mock
+from unittest.mock import ANY, MagicMock, Mock
 
 import pytest
 
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.memory import clients, fragmentation
 from valkeyctl.agent.memory.backoff import Backoff, plan_backoff
+from valkeyctl.agent.memory.guard import MemoryGuard
 from valkeyctl.agent.memory.reading import Reading, Replica, Usage, Volume
 from valkeyctl.agent.memory.rules import Cause, End, Pause, Rewrite, Run, decide
 from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S, State, observe
@@ -290,3 +291,11 @@ def test_only_fragmentation_lowers_maxmemory(server: Server, policy: str) -> Non
     for pages_mib in (160, 240, 160, 240, 160):  # Short peaks.
         server.run(0.2, pages_mib=pages_mib)
     assert server.history == [MAXMEMORY]
+
+
+@pytest.mark.parametrize(("left_mib", "expected_s"), [(2000, 0.5), (912, 0.2), (513, 0.03)])
+def test_checks_of_a_fork_get_closer_before_writes_must_wait(left_mib: int, expected_s: float) -> None:
+    limit = 4096 * MIB
+    guard = MemoryGuard(MagicMock())
+    guard._cap = MagicMock(cap=0)
+    assert guard._interval_s(Usage(limit, limit - left_mib * MIB, child=7)) == pytest.approx(expected_s)

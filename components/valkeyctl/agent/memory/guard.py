@@ -195,9 +195,13 @@ class MemoryGuard:
 
     def _interval_s(self, usage: Usage) -> float:
         """Return the seconds until the next check."""
-        is_intervening = bool(self._cap.cap) or self._is_holding()
-        longest_s = BUSY_INTERVAL_S if is_intervening else IDLE_INTERVAL_S
-        if self._state.is_pausing or (self._is_small(usage) and not self._is_busy(usage)):
+        longest_s = IDLE_INTERVAL_S
+        if self._cap.cap or self._is_holding():
+            longest_s = BUSY_INTERVAL_S
+        elif self._is_busy(usage):
+            until_pause_s = (MemoryBudget(usage.limit).throttle_at - usage.used) / GROWTH_BYTES_PER_S
+            longest_s = min(max(until_pause_s, BUSY_INTERVAL_S), IDLE_INTERVAL_S)
+        if self._state.is_pausing or self._is_small(usage):
             return longest_s
         until_limit_s = (usage.limit - usage.used) / GROWTH_BYTES_PER_S
         return min(max(until_limit_s, MIN_INTERVAL_S), longest_s)
