@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -16,6 +17,7 @@ from valkeyctl.dataplane.view import Unreachable, UnreachableReason
 from valkeyctl.kube.pods.state import NODE_LOST, pod_state_of
 from valkeyctl.operations.plan.rollout_model import ObservedCluster, ObservedGroup, ObservedInstance
 from valkeyctl.operations.plan.stranded import may_be_stranded, stranded_members, stranded_sentinels
+from valkeyctl.operations.steps.rollout.evict import PodReplacer
 
 PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
 LOST = {"reason": NODE_LOST}
@@ -74,3 +76,12 @@ def test_unready_pod_is_stranded_once_its_eviction_for_a_taint_is_overdue() -> N
     evicted = pod(0, conditions=[{"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager"}])
     assert may_be_stranded(pod_state_of(PRIMARY, terminating(evicted, in_seconds(-120)), None))
     assert not may_be_stranded(pod_state_of(PRIMARY, terminating(evicted, in_seconds(30)), None))
+
+
+def test_pod_whose_node_has_returned_unseen_by_the_watch_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    session = MagicMock()
+    replacer = PodReplacer(session, MagicMock(), MagicMock(), MagicMock())
+    replacer.pods = [pod_of(PRIMARY), replace(pod_of(REPLICA), reason=NODE_LOST)]
+    monkeypatch.setattr(replacer, "reread", lambda: setattr(replacer, "pods", [pod_of(PRIMARY), pod_of(REPLICA)]))
+    replacer.replace_stranded(ObservedGroup(SPEC, without(formed().view(), REPLICA)))
+    assert session.api.mock_calls == []

@@ -16,7 +16,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import ApiBusyError, ApiUnreachableError
 from valkeyctl.kube.pods.eviction import evict
 from valkeyctl.kube.pods.workloads import name_of, scale
-from valkeyctl.operations.observe.watched import WatchedDiscovery
+from valkeyctl.operations.observe.watched import WatchedDiscovery, WatchedSentinels
 
 FIRST, SECOND = "sessions-s0-0", "sessions-s0-1"
 
@@ -38,7 +38,7 @@ def list_count(fake: FakeApi) -> int:
     return sum("limit=" in path for _, path in fake.seen)
 
 
-def await_view(fake: FakeApi, watched: WatchedDiscovery) -> None:
+def await_view(fake: FakeApi, watched: WatchedDiscovery | WatchedSentinels) -> None:
     def reads_without_request() -> bool:
         before = list_count(fake)
         watched.existing_members()
@@ -55,6 +55,19 @@ def test_changes_arrive_without_list_requests(fake: FakeApi, watched: WatchedDis
     fake.remove(f"{PODS}/{FIRST}")
     wait_until(lambda: names(watched) == [SECOND])
     assert list_count(fake) == before
+
+
+@pytest.mark.usefixtures("watched")
+def test_sentinels_have_a_view_of_their_own_statefulset(fake: FakeApi) -> None:
+    name = "sessions-sentinel"
+    fake.put(f"{SETS}/{name}", {"metadata": {"name": name}, "spec": {"replicas": 3}})
+    with closing(WatchedSentinels(connect(fake.kubeconfig, None), "valkey", name, CLIENT_PORT)) as sentinels:
+        await_view(fake, sentinels)
+        before = list_count(fake)
+        assert list(map(name_of, sentinels.workloads())) == [name]
+        fake.remove(f"{SETS}/{name}")
+        wait_until(lambda: sentinels.workload() is None)
+        assert list_count(fake) == before
 
 
 def test_reads_include_the_writes_of_this_process(fake: FakeApi, watched: WatchedDiscovery) -> None:

@@ -320,6 +320,8 @@ class PodReplacer:
 
     def replace_stranded(self, instance: ObservedInstance) -> None:
         """Force-delete the Pods on lost Kubernetes nodes that the instance can do without. Raises KubeError."""
+        if stranded_members(instance, rollout_pods(self.pods)):
+            self.reread()
         pods = stranded_members(instance, rollout_pods(self.pods))
         if steps := self._stranded.remove(pods):
             self.reporter.record_steps(steps)

@@ -32,6 +32,7 @@ from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import SentinelInputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client, reading_once
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites, PlannedTemplates
+from valkeyctl.operations.observe.watched import WatchedSentinels
 from valkeyctl.operations.plan.rollout import describe_image_drift
 from valkeyctl.operations.plan.rollout_model import Await, Finished, Replace, awaits_lower_pod, rollout_pods
 from valkeyctl.operations.plan.sentinels import (
@@ -151,10 +152,12 @@ class SentinelSet:
         return self.volumes.read_pods(self.desired)
 
 
-def sentinel_set_of(inputs: SentinelInputs, operation: Operation = SILENT) -> SentinelSet:
-    """Return the Sentinel set that a resource's inputs describe."""
+def sentinel_set_of(
+    inputs: SentinelInputs, operation: Operation = SILENT, watched: WatchedSentinels | None = None
+) -> SentinelSet:
+    """Return the Sentinel set that a resource's inputs describe. Without `watched`, each read is a request."""
     api = kube_client(inputs, retry_s=API_RETRY_S)
-    discovery = SentinelDiscovery(api, inputs.namespace, inputs.set_name, inputs.port)
+    discovery = watched or SentinelDiscovery(api, inputs.namespace, inputs.set_name, inputs.port)
     volumes = VolumeReplacer(discovery, inputs.volumes, operation)
     return SentinelSet(inputs, discovery, inputs.replicas, inputs.timeout_s, volumes)
 
@@ -206,7 +209,12 @@ def roll_out_sentinels(inputs: SentinelInputs, engine: Engine) -> None:
     """
     if inputs.paused:
         return
-    sentinels = sentinel_set_of(inputs, PulumiOperation(engine))
+    api = kube_client(inputs, retry_s=API_RETRY_S)
+    with closing(WatchedSentinels(api, inputs.namespace, inputs.set_name, inputs.port)) as watched:
+        _roll_out(sentinel_set_of(inputs, PulumiOperation(engine), watched), engine)
+
+
+def _roll_out(sentinels: SentinelSet, engine: Engine) -> None:
     discovery = sentinels.discovery
     # After an unfinished pause, Pulumi does not write a StatefulSet whose inputs equal those in its state.
     if (workload := discovery.workload()) is not None and not replicas_of(workload):
@@ -238,19 +246,21 @@ class _SentinelRollout:
         canary = Canary(self.sentinels.discovery, self.deadline)
         dns = DnsExpiry(self.deadline)
         stranded = StrandedPodRemover(self.sentinels.discovery.api, self.engine)
+        is_due = True
         # `_report_wait` enforces the deadline, because its error names the reason.
         for _ in Poll("the Sentinel rollout", float("inf"), POLL_S):
             self.engine.check_interrupted()
+            # The watched view is enough to keep waiting, but not to remove a Pod.
+            is_listed = is_due or any(map(may_be_stranded, self.sentinels.pods()))
+            if is_listed:
+                self.sentinels.discovery.expire()
+            is_due = False
             pods = self.sentinels.pods()
             self.sentinels.volumes.repair(pods)
             reports, stale_password = self.connections.query()
             for removal in stranded.remove(stranded_sentinels(pods, reports)):
                 self.engine.info(removal.message)
-            for pod in pods:
-                if pod.member in reports and not pod.terminating:
-                    self.deadline.record(pod.member, Milestone.RESPONDING)
-            self._start_deadline.reset(reports)
-            self._start_deadline.check([pod for pod in pods if pod.member not in reports])
+            self._record_starts(pods, reports)
             self._update_ignored_names(reports)
             step = plan_sentinel_rollout(
                 self.sentinels.desired, rollout_pods(pods), reports, stale_password, self._ignored_names
@@ -269,7 +279,17 @@ class _SentinelRollout:
             elif rejecting := self.connections.servers_rejecting_password():
                 self._report_wait(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password", pods)
             else:
-                self._replace(step, pods)
+                is_due = True
+                if is_listed:
+                    self._replace(step, pods)
+
+    def _record_starts(self, pods: Sequence[PodState], reports: Mapping[Member, Monitored]) -> None:
+        """Count each responding Sentinel as progress. Raises BlockedError if another one's Pod cannot start."""
+        for pod in pods:
+            if pod.member in reports and not pod.terminating:
+                self.deadline.record(pod.member, Milestone.RESPONDING)
+        self._start_deadline.reset(reports)
+        self._start_deadline.check([pod for pod in pods if pod.member not in reports])
 
     def _update_ignored_names(self, reports: Mapping[Member, Monitored]) -> None:
         """Ignore the names that have had a problem for `UNHEALTHY_NAME_TIMEOUT_S` seconds, and warn once for each."""
