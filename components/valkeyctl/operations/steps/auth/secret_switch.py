@@ -6,8 +6,17 @@ the system Secret has both, and every server accepts both. The previous Secret i
 
 from __future__ import annotations
 
-from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR
-from valkeyctl.dataplane.auth.system_secret import GRACE_S, SystemSecret, decode_data, next_key, previous_key
+import time
+
+from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, OPERATOR
+from valkeyctl.dataplane.auth.system_secret import (
+    EXPIRES_KEY,
+    GRACE_S,
+    SystemSecret,
+    decode_data,
+    next_key,
+    previous_key,
+)
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError
@@ -16,7 +25,7 @@ from valkeyctl.kube.credential_writer import Data, encode_data
 from valkeyctl.kube.labels import PASSWORD_KEY, connection_secret_name, secret_name, system_secret_name
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.secrets import mounts_password_secret, password_in_use, password_restore_commands, read_credentials
-from valkeyctl.operations.inputs.change import Change
+from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs
 
@@ -24,11 +33,15 @@ from valkeyctl.operations.inputs.props import AssignmentInputs
 def check(change: Change) -> None:
     """Preview a switch of the running servers, and raise SecretMissingError if the new Secret has no password.
 
-    In `check`, that is only a warning. Raises ChangeRefusedError if the password would be generated. Read-only.
+    In `check`, that is only a warning. Raises ChangeRefusedError if the password would be generated, or would be
+    the third one in use. Read-only.
     """
     new = change.new
     current = password_in_use(change.running)
-    if new.client_secret is None or current is None or current == new.client_secret:
+    if new.client_secret is None or current is None:
+        return
+    _refuse_third_password(new)
+    if current == new.client_secret:
         return
     name = str(new.client_secret["secretName"])
     try:
@@ -51,18 +64,45 @@ def check(change: Change) -> None:
         )
 
 
+def _refuse_third_password(new: PreflightInputs) -> None:
+    """Raise ChangeRefusedError if an unfinished switch would be followed by one to yet another password.
+
+    A change within the published Secret is allowed, because the Pods that mount it follow that change.
+    """
+    status = new.read_status()
+    source = _source_of(new)
+    if status is None or status.desired is None or source is None or source == _source_of(status.desired):
+        return
+    name, key = source
+    system_name = system_secret_name(new.instance)
+    system = SystemSecret(_read(new, system_name, new.api))
+    staged = system.staged(DEFAULT)
+    password = _read(new, name, new.api).get(key)
+    if staged and password and password not in (staged, system.overlap(DEFAULT, staged)):
+        raise ChangeRefusedError(
+            f"cannot switch to a third password, in Secret '{name}'",
+            where="auth.passwordSecret",
+            cause="the last change of the password is unfinished, so applications may use either of two others",
+            remedy="Run `pulumi up` with one of those two, in a Secret of any name, and then change the password. "
+            f"Secret '{system_name}' has them under the keys {next_key(DEFAULT)} and {previous_key(DEFAULT)}.",
+        )
+
+
 def begin(desired: AssignmentInputs, previous: DesiredState | None, api: Api) -> None:
-    """Make all servers accept both passwords, if `previous` names another Secret. Idempotent. Raises KubeError.
+    """Make all servers accept both passwords, if `previous` names another Secret or a switch is unfinished.
 
     Call it before `desired` is published. Until then, the connection Secret has the password that applications use.
+    Idempotent. Raises KubeError.
     """
     before = _source_of(previous) if previous and not previous.paused else None
     after = _source_of(desired)
-    if before is None or after is None or before == after:
+    if before is None or after is None:
+        return
+    system = SystemSecret(_read(desired, system_secret_name(desired.instance), api))
+    if before == after and not _is_switching(system):
         return
     name, key = after
     new = _read(desired, name, api).get(key)
-    system = SystemSecret(_read(desired, system_secret_name(desired.instance), api))
     if not new:
         return  # No Pod can start with it, which the rollout reports.
     # After a failed switch, applications that are updated after the instance still have the password from before it.
@@ -78,10 +118,19 @@ def finish(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
     """Let the previous password expire, once no Pod is outdated. Idempotent. Raises KubeError."""
     name = system_secret_name(desired.instance)
     system = SystemSecret(_read(desired, name, api))
+    if not _is_switching(system):
+        return
+    # All users share the expiry, so a new one would make their expired passwords valid again.
+    expired = [previous_key(user) for user in INSTANCE_USERS if system.expired(user)]
+    removed = dict.fromkeys((next_key(DEFAULT), *expired))
+    expiry = encode_data({EXPIRES_KEY: str(int(time.time() + GRACE_S)).encode()})
+    api.merge(_path(desired, name), {"data": removed | expiry})
+    engine.info(f"rotated the password of {DEFAULT}; the previous one stays valid for {GRACE_S:.0f} s")
+
+
+def _is_switching(system: SystemSecret) -> bool:
     is_generated_rotation = bool(system.staged(OPERATOR))
-    if system.staged(DEFAULT) and not is_generated_rotation:
-        api.merge(_path(desired, name), {"data": {next_key(DEFAULT): None, previous_key(DEFAULT): None}})
-        engine.info(f"rotated the password of {DEFAULT}; the previous one stays valid for {GRACE_S:.0f} s")
+    return bool(system.staged(DEFAULT)) and not is_generated_rotation
 
 
 def _source_of(state: DesiredState) -> tuple[str, str] | None:
