@@ -67,7 +67,7 @@ class ValkeyInstance(pulumi.ComponentResource):
     def __init__(self, servers: Servers[Args], opts: ResourceOptions | None) -> None:
         """Register the component and its `Preflight`."""
         name = servers.component
-        refuse_duplicate_urn(component_type(servers.architecture), name, opts)
+        opts = refuse_duplicate_urn(component_type(servers.architecture), name, opts)
         names = ResourceNames.create(name, servers.instance, opts)
         opts = names.with_aliases(self, opts)
         inputs = servers.inputs

@@ -121,7 +121,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             inputs = context.children.inputs
             names = context.children.names
             self._args = cast("SentinelArgs", args)
-        refuse_duplicate_urn(component_type(SENTINEL), name, opts)
+        opts = refuse_duplicate_urn(component_type(SENTINEL), name, opts)
         super().__init__(component_type(SENTINEL), name, {}, opts)
         self._derive = inputs.derive
         self._identity = Identity(names.instance, self._args.namespace, owner_of(names.instance), SENTINEL)

@@ -11,30 +11,53 @@ import pulumi
 from pulumi import Alias, ResourceOptions, ResourceTransformationArgs, ResourceTransformationResult
 
 from valkeyctl.kube.labels import backup_name
+from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 
 from ..names import CLAIM_PREFIX
 
-#: The type, name and parent of each component, by task. Each run of an inline program and each unit test has its own.
-_DECLARED = WeakKeyDictionary[object, set[tuple[str, str, pulumi.Resource | None]]]()
+#: The components' parents, by type, name and type of the parent. Each inline program and unit test is another task.
+_DECLARED = WeakKeyDictionary[object, dict[tuple[str, str, str], list[pulumi.Resource | None]]]()
 
 
-def refuse_duplicate_urn(type_: str, name: str, opts: ResourceOptions | None) -> None:
-    """Record a component, and raise pulumi.RunError if a sibling has its URN. Pulumi's refusal ends in a traceback."""
+def refuse_duplicate_urn(type_: str, name: str, opts: ResourceOptions | None) -> ResourceOptions | None:
+    """Record a component, and raise pulumi.RunError if another has its URN. Pulumi's refusal ends in a traceback.
+
+    Returns the options to register it with. A URN has the types of all ancestors, which only the parent's URN reveals,
+    so under two parents of one type, it is the registration that raises the error.
+    """
     try:
         task = asyncio.current_task()
     except RuntimeError:  # With mocks, a module can declare resources before the event loop runs.
-        return
+        return opts
     if task is None:
-        return
-    declared = _DECLARED.setdefault(task, set())
-    key = (type_, name, opts.parent if opts else None)
-    if key in declared:
-        raise pulumi.RunError(
-            f"two components have the resource name {name}\n"
-            "  cause: Pulumi identifies a resource by its type and name, whatever its namespace or provider\n"
-            f'  fix:   Give each its own resource name, and add `name="{name}"` to the arguments to name the objects.'
-        )
-    declared.add(key)
+        return opts
+    parent = opts.parent if opts else None
+    key = (type_, name, parent.pulumi_resource_type if parent else "")
+    parents = _DECLARED.setdefault(task, {}).setdefault(key, [])
+    if parent in parents:
+        raise _duplicate_error(name)
+    parents.append(parent)
+    if len(parents) == 1:
+        return opts
+    # Unlike `apply`, this adds no dependency on the parents.
+    checked = output_of(_refuse_same_ancestry(name, list(filter(None, parents))))
+    return ResourceOptions.merge(opts, ResourceOptions(depends_on=checked))
+
+
+async def _refuse_same_ancestry(name: str, parents: list[pulumi.Resource]) -> OutputState:
+    urns = [await state_of(parent.urn) for parent in parents]
+    *earlier, own = (urn.value.split("::")[2] for urn in urns)
+    if own in earlier:
+        raise _duplicate_error(name)
+    return OutputState([])
+
+
+def _duplicate_error(name: str) -> pulumi.RunError:
+    return pulumi.RunError(
+        f"two components have the resource name {name}\n"
+        "  cause: Pulumi identifies a resource by its type and name, whatever its namespace or its parent's name\n"
+        f'  fix:   Give each its own resource name, and add `name="{name}"` to the arguments to name the objects.'
+    )
 
 
 @dataclass(frozen=True)

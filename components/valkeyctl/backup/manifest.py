@@ -408,8 +408,12 @@ class Creator:
         series = {own} & {backup.series for backup in backups}
         if not (series and self.last_backup):
             newer = takewhile(lambda backup: backup.series != own, reversed(backups))
-            series |= {backup.series for backup in newer if self.owner and backup.owner == self.owner}
+            series |= {backup.series for backup in newer if self._has_same_owner(backup)}
         return [backup for backup in backups if backup.series in series]
+
+    def _has_same_owner(self, backup: Manifest) -> bool:
+        """Compare the namespace too, because a stack can have an instance of this name in each."""
+        return bool(self.owner) and (backup.owner, backup.namespace) == (self.owner, self.namespace)
 
     def _continues(self, backup: Manifest) -> bool:
         """Return whether `backup` was taken by this instance, or by one that cannot exist any more."""

@@ -16,6 +16,7 @@ from valkeyctl.operations.inputs.change import Change, parse_preflight
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.operations.observe.surge import has_extra_copy
 from valkeyctl.operations.report.preflight import preview
+from valkeyctl.operations.steps.auth.secret_distribution import targets_of
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.resources.preflight import OBSERVED_KEYS
 from valkeyctl.providers.run import Request
@@ -116,7 +117,7 @@ class PreflightProvider(Provider):
 
 
 def _refuse_duplicate(change: Change, request: Request) -> None:
-    """Raise ChangeRefusedError if another component declares the same instance or connection Secret.
+    """Raise ChangeRefusedError if another component declares the same instance, connection Secret or Role for copies.
 
     Instances of one name have the same owner annotation, so the ownership check would pass.
     """
@@ -125,9 +126,9 @@ def _refuse_duplicate(change: Change, request: Request) -> None:
         return
     resources = request.run.resources
     resources.reserve(replace(request.key, kind="instance"), request.urn)
-    for secret in new.connection_secrets:
-        for namespace in secret.locations(new.namespace):
-            resources.reserve(replace(request.key, kind="Secret", namespace=namespace, name=secret.name), request.urn)
+    for target in targets_of(new):
+        key = replace(request.key, kind=target.kind, namespace=target.namespace, name=target.name)
+        resources.reserve(key, request.urn)
 
 
 def _outputs(news: Props, change: Change) -> Props:

@@ -67,6 +67,13 @@ def test_lost_instance_does_not_choose_between_its_series_and_a_newer_one_of_its
     assert PROD.own_backups(backups) == backups[::2]
 
 
+def test_namesake_in_another_namespace_of_the_stack_has_its_own_backups() -> None:
+    tenant = replace(PROD, namespace="tenant")
+    backups = history(PROD, tenant)
+    assert PROD.own_backups(backups) == backups[:1]
+    assert tenant.own_backups(backups[:1]) == []
+
+
 def test_backup_without_a_series_is_continued() -> None:
     old = replace(history(PROD)[0], series="", kubernetes_cluster="")
     assert replace(PROD, last_backup=old.name).series_in([old]) == old.series

@@ -88,6 +88,19 @@ def test_duplicate_resource_name_is_refused_with_the_argument_to_add() -> None:
         record(lambda: {tenant: ValkeyReplica("cache", {"namespace": tenant}).phase for tenant in ("a", "b")})
 
 
+def tenants_under(*grandparent_types: str) -> None:
+    for index, type_ in enumerate(grandparent_types):
+        above = pulumi.ResourceOptions(parent=pulumi.ComponentResource(type_, f"app-{index}"))
+        tenant = pulumi.ComponentResource("acme:index:Tenant", f"tenant-{index}", None, above)
+        ValkeyReplica("cache", {"namespace": f"tenant-{index}"}, pulumi.ResourceOptions(parent=tenant))
+
+
+def test_only_the_types_of_the_ancestors_distinguish_components_of_one_name() -> None:
+    assert len(record(lambda: tenants_under("acme:index:Shop", "acme:index:Blog")).of("Preflight")) == 2
+    with pytest.raises(pulumi.RunError, match='name="cache"'):
+        record(lambda: tenants_under("acme:index:Shop", "acme:index:Shop"))
+
+
 def test_rename_is_refused_only_if_pvcs_would_lack_an_alias() -> None:
     claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": "data-cache-s0-0"}
     original = {"instance": "cache", "objects": [claim]}

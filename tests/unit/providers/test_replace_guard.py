@@ -74,6 +74,17 @@ def test_two_components_may_share_a_name_but_no_object(
     assert [failure.reason.splitlines()[0] for failure in failures] == expected
 
 
+def test_copies_of_different_secrets_may_not_share_a_role(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
+    failures: list[Any] = []
+    for urn, tenant in ((OLD_URN, "a"), (NEW_URN, "b")):
+        as_urn(urn)
+        secret = ConnectionSecretSpec(name=f"sessions-connection-{tenant}", user=tenant, namespaces=("shop",))
+        news = props(fake, objects=[], namespace=tenant, connection_secrets=[encode(secret)])
+        failures += PreflightProvider().check({}, news).failures
+    [failure] = failures
+    assert "two components declare the Role shop/sessions-connection" in failure.reason
+
+
 def test_delete_of_old_urn_is_refused_without_refresh(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
     state = props(fake, **INPUTS)
     as_urn(NEW_URN)

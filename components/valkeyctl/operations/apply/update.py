@@ -316,7 +316,7 @@ def _earlier_backups(desired: AssignmentInputs, api: Api, engine: Engine) -> dic
     backups = {
         backup["name"]: describe_contents(backup["keys"], backup["sizeBytes"])
         for backup in listing["backups"]
-        if (backup["namespace"], backup["instance"]) == names or backup["owner"] == desired.owner
+        if (backup["namespace"], backup["instance"]) == names
     }
     # Only the name shows the age of an unreadable backup. The Job has logged a warning with the cause.
     newest = max(filter(start_time_of, backups), default="")

@@ -49,9 +49,11 @@ def test_backups_are_still_named_after_a_decision(api: Api, desired: AssignmentI
     assert NAME in engine.warn.call_args.args[0]
 
 
+@pytest.mark.parametrize("owner", ["old", BACKED_UP.owner], ids=["other stack", "same stack"])
 def test_backups_of_another_instance_do_not_stop_a_new_one(
-    api: Api, jobs: FakeJobs, monkeypatch: pytest.MonkeyPatch
+    api: Api, jobs: FakeJobs, monkeypatch: pytest.MonkeyPatch, owner: str
 ) -> None:
+    monkeypatch.setitem(BACKUP, "owner", owner)
     monkeypatch.setitem(BACKUP, "namespace", "staging")
     check_first_contents(BACKED_UP, api, Mock(Engine), is_lost=False)
     assert jobs.created == 1

@@ -133,6 +133,12 @@ BAD: Cases = {
             {"maxSlots": 4096},
             before=[topology(THIRDS)],
         ),
+        "renamed with an alias": Case(
+            [replace(topology(HALVES), urn=f"{topology(HALVES).urn}-new", aliases=[topology(HALVES).urn])],
+            ["would migrate 8192 slots"],
+            {"maxSlots": 100},
+            before=[topology({"s0": "0-16383"})],
+        ),
         "compared with planned_layout": Case(
             [topology(THIRDS)], ["slots in one"], {"maxSlots": 0}, before=[topology({}, planned_layout=HALVES)]
         ),

@@ -76,7 +76,7 @@ class Target:
         return found
 
 
-def _targets_of(inputs: PreflightInputs | AssignmentInputs) -> list[Target]:
+def targets_of(inputs: PreflightInputs | AssignmentInputs) -> list[Target]:
     """Return the Secrets, followed by the Role and RoleBinding in each other namespace.
 
     The agents do not get `create`, with which they could request the token of any ServiceAccount there.
@@ -132,8 +132,8 @@ def check(change: Change) -> None:
     if old.connection_secrets == new.connection_secrets:
         return
     api = new.api
-    before = _targets_of(old)
-    after = _targets_of(new)
+    before = targets_of(old)
+    after = targets_of(new)
     for namespace in sorted({target.namespace for target in after} - {new.namespace}):
         with suppress(ApiForbiddenError):  # The deployer need not be allowed to read the namespace itself.
             if api.find(path_of("v1", "namespaces", None, namespace)) is None:
@@ -159,8 +159,8 @@ def release(change: Change) -> None:
     new = change.new
     api = new.retrying_api
     owner_ids = new.owners
-    targets = _targets_of(new)
-    _delete(api, [target for target in _targets_of(old) if target not in targets], owner_ids, change.engine)
+    targets = targets_of(new)
+    _delete(api, [target for target in targets_of(old) if target not in targets], owner_ids, change.engine)
     patch = metadata_patch(old.added_metadata, new.added_metadata)
     patch = with_added(patch, {"annotations": {OWNER_ANNOTATION: new.owner}})
     for target in targets if (old.owner, old.added_metadata) != (new.owner, new.added_metadata) else ():
@@ -171,7 +171,7 @@ def release(change: Change) -> None:
 
 def delete(change: Change) -> None:
     """Delete all connection Secrets in the outputs of `Preflight`, and the agents' access to them. Idempotent."""
-    _delete(change.new.api, _targets_of(change.new), change.new.owners, change.engine)
+    _delete(change.new.api, targets_of(change.new), change.new.owners, change.engine)
 
 
 def _delete(api: Api, targets: Sequence[Target], owner_ids: Sequence[str], engine: Engine) -> None:
@@ -232,7 +232,7 @@ def describe_drift(desired: AssignmentInputs, api: Api) -> list[str]:
     writer = _writer(desired, api)
     lines = list[str]()
     try:
-        for target in _targets_of(desired):
+        for target in targets_of(desired):
             fields = _fields_of(writer, desired, target)
             with _explaining(target):
                 if not _has_fields(target.find(api, [desired.owner]), fields):
@@ -258,7 +258,7 @@ def write(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
     Warns if a Secret keeps its previous password, or if a copy cannot be written: an application's namespace must not
     block the update of the instance. Raises KubeError or ReconcileInterruptedError.
     """
-    pending = _targets_of(desired)
+    pending = targets_of(desired)
     failed = set[str]()
     for _ in Poll("the servers to accept the passwords", ACCEPT_TIMEOUT_S, POLL_S, engine):
         writer = _writer(desired, api)
@@ -288,7 +288,7 @@ def write_before_rollout(desired: AssignmentInputs, previous: DesiredState | Non
         return
     if (previous.credentials, previous.connection_secrets) == (desired.credentials, desired.connection_secrets):
         return
-    for target in _targets_of(desired):
+    for target in targets_of(desired):
         with suppress(KubeError):
             if target.spec is None or target.find(api, [desired.owner]) is not None:
                 _write_target(_writer(desired, api), desired, target)
