@@ -391,12 +391,12 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
         previous_switchover=previous_switchover.token if previous_switchover else "",
         bootstrapped=str(olds.get("bootstrapped") or ""),
         restore_tokens=tuple(olds.get("restore_tokens") or ()),
-        previous_sentinel_config=_parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace),
+        previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace),
         previous_source=decode(SourceConfig, olds["source"]) if olds.get("source") else None,
     )
 
 
-def _parse_sentinel_config(sentinel: Props | None, namespace: str) -> SentinelConfig | None:
+def parse_sentinel_config(sentinel: Props | None, namespace: str) -> SentinelConfig | None:
     """Parse a `sentinel` property, or return None if it is empty. `namespace` is the default for the Sentinels."""
     return decode(SentinelConfig, {"namespace": namespace, **_normalize(sentinel)}) if sentinel else None
 
