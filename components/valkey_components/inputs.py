@@ -221,7 +221,7 @@ class Inputs(Generic[ArgsT_co]):
         try:
             return model.model_validate(raw)
         except ValidationError as error:
-            raise self._invalid(format_errors(error, model, "")) from None
+            raise self._invalid(format_errors(error, model, "", by_name=True)) from None
 
     def _invalid(self, lines: Iterable[str]) -> pulumi.RunError:
         return pulumi.RunError("\n  ".join((f"{self._subject}: invalid arguments:", *lines)))

@@ -127,6 +127,7 @@ def format_errors(
     hide: Collection[str] = (),
     source_path: Callable[[Path], Path] = lambda path: path,
     if_missing: Mapping[Path, str] | None = None,
+    by_name: bool = False,
 ) -> list[str]:
     """Format each error as a line `<root>.<path> = <value>: <reason>`, and return the lines sorted by path.
 
@@ -137,13 +138,14 @@ def format_errors(
         hide: Top-level keys whose values are not shown. Values that may be passwords are never shown.
         source_path: Function that maps a path in the model to the path at which the user wrote the value.
         if_missing: For each path, the reason to report instead of the default one if that required key is absent.
+        by_name: Whether to suggest Python's field names for an unknown key that is not in camelCase.
     """
     lines: set[tuple[str, str]] = set()
     for detail in error.errors(include_url=False):
         # pydantic appends "[key]" to the path if the error concerns a map's key instead of its value.
         path = tuple(part for part in detail["loc"] if part != "[key]")
         hidden = any(part in hide for part in path[:1]) or _may_be_secret(model, path, detail["input"])
-        reason = _reason(detail, model, hide=hidden)
+        reason = _reason(detail, model, hide=hidden, by_name=by_name)
         if detail["type"] == "missing":
             shown = ""
             reason = (if_missing or {}).get(path, reason)
@@ -173,11 +175,12 @@ def _rule(reason: str) -> PydanticCustomError:
     return PydanticCustomError("rule", "{reason}", {"reason": reason})
 
 
-def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
+def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool, by_name: bool) -> str:
     kind = detail["type"]
     path = detail["loc"]
     if kind == "extra_forbidden":
-        return unknown_key(str(path[-1]), _keys(model, path[:-1]))
+        key = str(path[-1])
+        return unknown_key(key, _keys(model, path[:-1], by_name=by_name and key.islower()))
     if kind in ("model_type", "model_attributes_type"):
         return _mapping_expected(detail["input"], _keys(model, path), hide=hide)
     if kind in _NOT_A_COLLECTION:
@@ -206,12 +209,14 @@ def _mapping_expected(value: object, keys: Mapping[str, FieldInfo], *, hide: boo
     return f"must be a map; write {{{needed[0]}: {shown}}}"
 
 
-def _keys(model: type[BaseModel], path: Path) -> dict[str, FieldInfo]:
+def _keys(model: type[BaseModel], path: Path, *, by_name: bool = False) -> dict[str, FieldInfo]:
     """Return each key that the model accepts at `path`, and its field. A union gives all its keys."""
     current: list[Any] = [model]
     for part in path:
         current = _child_types(current, part)
     fields = [item for candidate in current for item in getattr(candidate, "model_fields", {}).items()]
+    if by_name:
+        return dict(fields)
     return {field.alias or name: field for name, field in fields}
 
 
@@ -253,7 +258,7 @@ def _may_be_secret(model: type[BaseModel], path: Path, value: object) -> bool:
 
 
 def _format_value(value: object, *, hide: bool) -> str:
-    if hide:
+    if hide and value is not None:
         return " = (hidden)"
     if isinstance(value, BaseModel):
         return " = {…}"

@@ -271,6 +271,23 @@ def test_invalid_output_gives_the_same_error_as_the_plain_value(args: Callable[[
     assert message == error_of(ValkeyReplica, lambda: args(lambda value: value))
 
 
+@pytest.mark.parametrize(
+    ("key", "suggestion"),
+    [
+        ("failover_timeout", "failover_timeout_ms"),
+        ("down_after_milliseconds", "down_after_ms"),
+        ("failoverTimeoutMs", "failoverTimeout"),
+    ],
+)
+def test_suggestion_has_the_style_of_the_unknown_key(key: str, suggestion: str) -> None:
+    assert f"did you mean {suggestion}?" in error_of(ValkeyFailover, lambda: {"sentinel": {key: 5000}})
+
+
+def test_none_is_not_hidden() -> None:
+    message = error_of(ValkeyReplica, lambda: {"auth": {"password_secret": {"name": known(None)}}})
+    assert "auth.passwordSecret.name = null: must be a string" in message
+
+
 def test_no_child_is_registered_if_an_output_is_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
     created: list[str] = []
     monkeypatch.setattr(
