@@ -154,6 +154,7 @@ RETRY_S = 1.0
 """Seconds before the next attempt after an error, or while the primary role is unconfirmed."""
 POLL_TIMEOUT_S = 0.5
 ROUTE_TEST_TIMEOUT_S = 0.2
+SELECT_ATTEMPTS = 3
 MAX_REPLICA_LAG_S = 10.0
 """Seconds without an acknowledgment after which a replica gets no more read traffic.
 
@@ -323,16 +324,28 @@ class ClientRouter(Routing):
     def _move_service(self, successor: Member, timeout_s: float) -> None:
         env = self._local.environment
         try:
-            slices = read_endpoints(self._local.api(), env.namespace, env.instance)
-            if slices.last_primary == env.pod and (endpoints := self._endpoints_of([successor])):
-                with suppress(ApiConflictError):  # The successor's agent was faster.
-                    self._write(slices, DesiredEndpoints(rw=tuple(endpoints)))
+            self._select(successor)
         except ValkeyctlError as error:
             self._local.log.warning(SOURCE, f"cannot route clients to {successor}: {error.problem}")
         with suppress(OSError, MalformedReplyError), self._local.connect() as local:
             host = f"{primary_service_name(env.instance)}.{env.domain.partition('.')[2]}"
             address = str(socket.getaddrinfo(host, None)[0][4][0])
             Poll("kube-proxy", timeout_s, MIN_CHECK_S).until(lambda: self._leads_elsewhere(address, local))
+
+    def _select(self, successor: Member) -> None:
+        """Make the primary Service select `successor` if it still selects this Pod. Raises KubeError."""
+        env = self._local.environment
+        for _ in range(SELECT_ATTEMPTS):
+            slices = read_endpoints(self._local.api(), env.namespace, env.instance)
+            if slices.last_primary != env.pod or not (endpoints := self._endpoints_of([successor])):
+                return
+            # The other writer can be the successor's agent, or this one with a slow write from before the switchover.
+            with suppress(ApiConflictError):
+                self._write(slices, DesiredEndpoints(rw=tuple(endpoints)))
+                return
+            live = self._local.monitor.refresh(POLL_TIMEOUT_S)
+            if live.is_primary and not live.is_fenced:
+                return
 
     def _leads_elsewhere(self, address: str, local: ServerConnection) -> bool:
         """Return whether a new connection to the Service's `address` reaches another server than the `local` one.

@@ -235,6 +235,24 @@ def test_switchover_waits_until_a_connection_without_a_password_reaches_the_succ
     assert [call.args for call in sent.call_args_list] == [(("RESET",),)] * 3
 
 
+@pytest.mark.parametrize(("role", "selected"), [("slave", OTHER), ("master", ME)], ids=["demoted", "promoted again"])
+def test_switchover_repeats_a_write_that_conflicted(harness: Harness, role: str, selected: Member) -> None:
+    """In manual mode, the successor's agent does not move the Service."""
+
+    def write_first(method: str, path: str) -> None:
+        if method == "PUT":
+            harness.fake.fault = lambda _method, _path: None
+            rw = path.partition("?")[0]
+            harness.fake.put(rw, harness.fake.objects[rw])
+
+    local = harness.local
+    local.connect = Mock(side_effect=OSError)
+    harness.role = role
+    harness.fake.fault = write_first
+    ClientRouter(local, ReplicationGroup(local, harness), ManualMode(Mock(), Mock(), Mock())).route_to(OTHER, 60)
+    assert harness.rw() == (endpoint(selected).pod,)
+
+
 def test_manual_mode_writes_endpoints_only_if_already_routed_here(harness: Harness) -> None:
     router = harness.router(ManualMode(Mock(), Mock(), Mock()))
     router.update(harness.last_poll, 0.0)
