@@ -139,7 +139,7 @@ def test_unreplicated_pings_messages_and_expiry_are_no_lost_writes() -> None:
             assert client.wait(1, 5000) == 1
         crash_primary_ahead_of_its_replica(pods, "PUBLISH", "channel", "message")
         time.sleep(TWO_POLLS_S)
-        assert "DATA LOSS" not in pods.logs()
+        assert "DATA LOSS" not in pods.logs(), pods.logs()
 
 
 @pytest.mark.parametrize("settings", [{"save": "3600 1"}, {"appendonly": "yes"}], ids=["RDB", "AOF"])

@@ -89,6 +89,21 @@ def test_crash_before_the_first_record_is_reported_unless_the_role_was_stale(
     assert bool(status.empty_restart) == bool(status.contents) == (role == "master")
 
 
+@pytest.mark.parametrize("down_s", [-1, 4], ids=["never linked", "linked between two polls"])
+def test_promoted_replica_is_reported_only_if_it_never_synced(
+    local: Any, monkeypatch: pytest.MonkeyPatch, down_s: int
+) -> None:
+    monkeypatch.setattr(empty_restart, "CONFIRM_S", 0.0)
+    reporter = EmptyRestartReporter(local)
+    reporter.on_poll(serving("first", has_keys=True))
+    reporter.on_poll(local.monitor.set_phase(ServerPhase.DOWN))
+    link = f"role:slave\nmaster_link_status:down\nmaster_link_down_since_seconds:{down_s}"
+    reporter.on_poll(local.monitor.set_phase(ServerPhase.SERVING, info=link.encode()))
+    local.monitor.state = serving("second")
+    reporter.update(serving("second"))
+    assert bool(status_of(local).empty_restart) == (down_s < 0)
+
+
 def test_queue_that_keeps_emptying_is_recorded_as_having_keys(local: Any) -> None:
     reporter = EmptyRestartReporter(local)
 

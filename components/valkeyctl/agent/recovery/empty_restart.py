@@ -50,12 +50,13 @@ class EmptyRestartReporter:
     def on_poll(self, state: ServerState) -> None:
         """Track where the data of the local server comes from."""
         is_down = state.phase is ServerPhase.DOWN
+        was_linked = state.link_up or state.link_down_s is not None  # A link can come and go between two polls.
         if is_down and not self._was_down:
             with suppress(OSError):  # The startup gate reports an unreadable volume.
                 if self._local.files.data().kind is DataKind.NONE:
                     self._empty_since = time.time()
                     self._exited_with_keys = self._has_keys
-        elif state.link_up or state.fields.get("rdb_last_load_keys_loaded", "0") != "0":
+        elif was_linked or state.fields.get("rdb_last_load_keys_loaded", "0") != "0":
             self._empty_since = None
         if state.serving:
             self._has_keys = state.has_keys
