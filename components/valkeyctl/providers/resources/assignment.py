@@ -49,9 +49,14 @@ async def _planned(workload: Workload) -> PlannedTemplate:
     return PlannedTemplate.of(int(metadata["generation"]), spec["template"])
 
 
-def _assignment_props(connection: Connection, args: ResourceArgs) -> dict[str, Any]:
-    """Return the connection, and those fields of `InstanceInputs` that `AssignmentInputs` has."""
-    return connection.props() | {key: args[key] for key in input_keys() if key in args}
+def _assignment_props(
+    kind: type[dynamic.Resource], connection: Connection, args: ResourceArgs, workloads: Mapping[str, Workload]
+) -> dict[str, Any]:
+    """Return the properties of a resource of `kind`. Of `args`, it takes the fields that `AssignmentInputs` has."""
+    inputs = {key: args[key] for key in input_keys() if key in args}
+    # Pulumi sets an output attribute only if a property has its name.
+    outputs = dict.fromkeys(kind.__annotations__)
+    return connection.props() | inputs | templates_input(workloads) | outputs
 
 
 class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
@@ -72,9 +77,7 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
         workloads: Mapping[str, Workload],
         opts: pulumi.ResourceOptions,
     ) -> None:
-        # Pulumi sets an output attribute only if a property has its name.
-        outputs = dict.fromkeys(SlotAssignment.__annotations__)
-        props = _assignment_props(connection, args) | templates_input(workloads) | outputs
+        props = _assignment_props(SlotAssignment, connection, args, workloads)
         super().__init__(ProviderReference("assignment:SlotAssignmentProvider"), name, props, with_secret_outputs(opts))
 
 
@@ -100,9 +103,7 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
         workloads: Mapping[str, Workload],
         opts: pulumi.ResourceOptions,
     ) -> None:
-        # Pulumi sets an output attribute only if a property has its name.
-        outputs = dict.fromkeys(PrimaryAssignment.__annotations__)
-        props = _assignment_props(connection, args) | templates_input(workloads) | outputs
+        props = _assignment_props(PrimaryAssignment, connection, args, workloads)
         super().__init__(
             ProviderReference("assignment:PrimaryAssignmentProvider"), name, props, with_secret_outputs(opts)
         )

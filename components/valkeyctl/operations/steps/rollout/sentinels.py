@@ -152,12 +152,13 @@ class SentinelSet:
         return self.volumes.read_pods(self.desired)
 
 
-def sentinel_set_of(
-    inputs: SentinelInputs, operation: Operation = SILENT, watched: WatchedSentinels | None = None
-) -> SentinelSet:
-    """Return the Sentinel set that a resource's inputs describe. Without `watched`, each read is a request."""
+def sentinel_set_of(inputs: SentinelInputs) -> SentinelSet:
+    """Return the Sentinel set that a resource's inputs describe. Each of its reads is a request."""
     api = kube_client(inputs, retry_s=API_RETRY_S)
-    discovery = watched or SentinelDiscovery(api, inputs.namespace, inputs.set_name, inputs.port)
+    return _sentinel_set(inputs, SentinelDiscovery(api, inputs.namespace, inputs.set_name, inputs.port), SILENT)
+
+
+def _sentinel_set(inputs: SentinelInputs, discovery: SentinelDiscovery, operation: Operation) -> SentinelSet:
     volumes = VolumeReplacer(discovery, inputs.volumes, operation)
     return SentinelSet(inputs, discovery, inputs.replicas, inputs.timeout_s, volumes)
 
@@ -211,7 +212,7 @@ def roll_out_sentinels(inputs: SentinelInputs, engine: Engine) -> None:
         return
     api = kube_client(inputs, retry_s=API_RETRY_S)
     with closing(WatchedSentinels(api, inputs.namespace, inputs.set_name, inputs.port)) as watched:
-        _roll_out(sentinel_set_of(inputs, PulumiOperation(engine), watched), engine)
+        _roll_out(_sentinel_set(inputs, watched, PulumiOperation(engine)), engine)
 
 
 def _roll_out(sentinels: SentinelSet, engine: Engine) -> None:
@@ -250,12 +251,8 @@ class _SentinelRollout:
         # `_report_wait` enforces the deadline, because its error names the reason.
         for _ in Poll("the Sentinel rollout", float("inf"), POLL_S):
             self.engine.check_interrupted()
-            # The watched view is enough to keep waiting, but not to remove a Pod.
-            is_listed = is_due or any(map(may_be_stranded, self.sentinels.pods()))
-            if is_listed:
-                self.sentinels.discovery.expire()
+            pods, is_listed = self._read_pods(is_removal_due=is_due)
             is_due = False
-            pods = self.sentinels.pods()
             self.sentinels.volumes.repair(pods)
             reports, stale_password = self.connections.query()
             for removal in stranded.remove(stranded_sentinels(pods, reports)):
@@ -282,6 +279,15 @@ class _SentinelRollout:
                 is_due = True
                 if is_listed:
                     self._replace(step, pods)
+
+    def _read_pods(self, *, is_removal_due: bool) -> tuple[list[PodState], bool]:
+        """Return the Pods, and whether they were listed. The watched view is enough to wait, but not to remove one."""
+        if not is_removal_due:
+            watched = self.sentinels.pods()
+            if not any(map(may_be_stranded, watched)):
+                return watched, False
+        self.sentinels.discovery.expire()
+        return self.sentinels.pods(), True
 
     def _record_starts(self, pods: Sequence[PodState], reports: Mapping[Member, Monitored]) -> None:
         """Count each responding Sentinel as progress. Raises BlockedError if another one's Pod cannot start."""
