@@ -25,7 +25,10 @@ SPECS = {
     "orders": replication.small(FAILOVER, replicas=1, resources=RESOURCES),
 }
 CHANGE_TIMEOUT_S = 90
-BUSY_SCRIPT = "local start = server.call('TIME')[1] while server.call('TIME')[1] - start < 10 do end"
+#: Blocks for 10 s. Without the write, Sentinel would kill it after 5 s, which can be too short for two failed probes.
+BUSY_SCRIPT = (
+    "server.call('DEL', KEYS[1]) local start = server.call('TIME')[1] while server.call('TIME')[1] - start < 10 do end"
+)
 #: Writes 25 MB. The hash tag selects a slot of shard 0.
 BURST_SCRIPT = "for i = 1, 250 do server.call('SET', '{b}' .. i, string.rep('x', 100000)) end"
 
@@ -84,7 +87,7 @@ def test_busy_primary_is_not_evicted_before_its_replica_is_back(deployment: Depl
     for primary, replica in shards:
         eventually("the replica has stopped", replica.is_gone, timeout_s=CHANGE_TIMEOUT_S)
         with direct.connect(primary.pod) as server:
-            server.send(f'EVAL_RO "{BUSY_SCRIPT}" 0')
+            server.send(f'EVAL "{BUSY_SCRIPT}" 1 {{b}}')
             eventually("the busy primary is not Ready", primary.is_unready, timeout_s=CHANGE_TIMEOUT_S)
             assert not primary.is_evictable()
     kube.delete("resourcequotas", namespace, "full")
