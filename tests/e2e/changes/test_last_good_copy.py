@@ -30,7 +30,7 @@ BUSY_SCRIPT = (
     "server.call('DEL', KEYS[1]) local start = server.call('TIME')[1] while server.call('TIME')[1] - start < 10 do end"
 )
 #: Writes 25 MB. The hash tag selects a slot of shard 0.
-BURST_SCRIPT = "for i = 1, 250 do server.call('SET', '{b}' .. i, string.rep('x', 100000)) end"
+BURST_SCRIPT = "local value = string.rep('x', 100000) for i = 1, 250 do server.call('SET', '{b}' .. i, value) end"
 
 
 @dataclass(frozen=True)
