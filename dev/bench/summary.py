@@ -142,7 +142,7 @@ def tables(results: dict[str, Result]) -> dict[Path, dict[str, str]]:
             "largest": _simulation(results["large_cluster"]),
         },
         RECORD: {
-            "runs": _runs(results),
+            "runs": _runs(current),
             "ratios": _ratios(measured, current),
             "revisions": _revisions(current),
             "missed": _missed_targets(current),
@@ -221,8 +221,8 @@ def _runs(results: dict[str, Result]) -> str:
         targets = [row for row in rows if row.target]
         met = f"{sum(not row.missed for row in targets)} of {len(targets)}"
         link = f"[`{name}`](../../dev/bench/README.md#{name})"
-        lines.append((link, result.release, result.date, result.revision or "not recorded", str(runs), met))
-    return _table(("Benchmark", "Release", "Date", "Revision", "Runs", "Targets met"), lines)
+        lines.append((link, result.date, result.revision or "not recorded", str(runs), met))
+    return _table(("Benchmark", "Date", "Revision", "Runs", "Targets met"), lines)
 
 
 def _table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:

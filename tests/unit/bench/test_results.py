@@ -40,6 +40,7 @@ def test_record_shows_only_measurements_of_its_release(
     results = {name: replace(result, release=release, rows=dict(result.rows)) for name, result in saved.items()}
     results["up"].rows["too slow"] = Row("too slow", "s", [2], at_most=1)
     tables = summary.tables(results)[summary.RECORD]
+    assert ("backup" in tables["runs"]) == is_shown
     assert ("Back up" in tables["ratios"]) == is_shown
     assert ("create" in tables["revisions"]) == is_shown
     assert ("too slow" in tables["missed"]) == is_shown
