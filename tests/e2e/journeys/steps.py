@@ -216,7 +216,13 @@ def exercise_users(deployment: Deployment[Any]) -> None:
         lambda: users.accepted(deployment, "reader", users.SECOND_PASSWORD) == {True},
         timeout_s=TIMEOUT_S,
     )
-    eventually("the user is removed", lambda: users.accepted(deployment, "extra", "") == {False}, timeout_s=TIMEOUT_S)
+    # Not by polling AUTH: ACL DELUSER closes the user's connections, also one whose AUTH has not been answered yet.
+    eventually(
+        "the user is removed",
+        lambda: not any("extra" in names.split() for names in on_every_server(deployment, "ACL USERS").values()),
+        timeout_s=TIMEOUT_S,
+    )
+    assert users.accepted(deployment, "extra", "") == {False}
     eventually(
         "every agent has reported the drift",
         lambda: users.pods_with_warning(deployment, "DriftReverted", "removed user extra") == pods,
