@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -20,11 +21,13 @@ from tests.dataplane.servers import PORT
 from tests.metrics import scrape
 from tests.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.env import METRICS_PORT
+from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.cli.collect import Overview, find_instances, overview
 from valkeyctl.cli.connect import select_pod
 from valkeyctl.cli.members import SourceOverview
 from valkeyctl.dataplane.auth.acl import ADMIN
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.records.status import write_source
 from valkeyctl.operations.topology.source import fence, reports
@@ -239,6 +242,32 @@ def test_canceled_switchover_promotes_no_standby_that_cannot_query_its_source() 
         with refused("promotionToken"):
             west.promote()
         assert west.pods.primaries() == []
+
+
+def test_promotion_waits_for_a_late_report_and_names_a_missing_one() -> None:
+    request_report = reports.request_report
+    with site("9.1", 0) as east, site("9.1", 0) as west:
+        east.promote()
+        east.write("first")
+        west.follow(east)
+        token = east.follow(west)
+        with (
+            patch.object(reports, "request_report", return_value=None),
+            patch.object(reports, "REPORT_TIMEOUT_S", 1.0),
+            refused("no agent has reported", "pods/portforward"),
+        ):
+            west.promote(token)
+        assert west.pods.primaries() == []
+
+        silent_until = time.monotonic() + 3 * reports.PROBLEM_TIMEOUT_S
+
+        def late_report(discovery: MemberDiscovery, transport: str) -> SourceReport | None:
+            return None if time.monotonic() < silent_until else request_report(discovery, transport)
+
+        with patch.object(reports, "request_report", late_report):
+            west.promote(token)
+        west.write("after the promotion")
+        assert west.has("first", "after the promotion")
 
 
 def test_killed_switchover_resumes_and_can_be_canceled() -> None:

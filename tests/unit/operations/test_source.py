@@ -31,6 +31,7 @@ from valkeyctl.operations.inputs.props import parse_inputs
 from valkeyctl.operations.plan.rollout_model import Replace
 from valkeyctl.operations.topology.replication import describe_promotion
 from valkeyctl.operations.topology.source.preview import LiveSource, describe_changes
+from valkeyctl.operations.topology.source.reports import promotion_timeout_s
 from valkeyctl.operations.topology.source.rules import IDLE_S, cutover_obstacle, promotion_obstacle
 
 SPEC = ReplicationSpec("t", 2, formed=True, has_source=True)
@@ -136,7 +137,7 @@ READ_ONLY = SourceReport(history=History("id", 100))
     [
         ("id:100", None, READ_ONLY, ""),
         ("id:100", None, SourceReport(history=History("restarted", 0)), ""),
-        ("id:100", None, None, "may be active"),
+        ("id:100", None, None, "no agent has reported"),
         ("id:100", None, SourceReport(history=History("promoted", 130, "id", 100)), "has accepted writes"),
         ("id:100", None, replace(READ_ONLY, is_primary=True), "not fenced"),
         ("id:130", None, READ_ONLY, "last 30 bytes"),
@@ -153,6 +154,21 @@ def test_promotion_needs_the_position_of_a_fenced_source(
 ) -> None:
     obstacle = promotion_obstacle(token, record, change(following(), B, history=History("id", 100)), source)
     assert expected in obstacle if expected else not obstacle
+
+
+@pytest.mark.parametrize(
+    ("more", "source", "expected_s"),
+    [
+        ({"promotion_token": "id:100"}, None, 60),
+        ({"promotion_token": "id:100"}, SourceReport(), 10),
+        ({"promotion_token": "id:100", "allow_data_loss": True}, None, 10),
+        ({}, None, 10),
+    ],
+)
+def test_only_a_planned_promotion_waits_longer_for_a_missing_report(
+    fake: FakeApi, more: dict[str, Any], source: SourceReport | None, expected_s: float
+) -> None:
+    assert promotion_timeout_s(parse_inputs(inputs(fake, **more)), source) == expected_s
 
 
 def preview(fake: FakeApi, live: LiveSource, **more: Any) -> list[str]:

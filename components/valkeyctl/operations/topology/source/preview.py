@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -78,11 +79,13 @@ def _await_report(group: LiveGroup, desired: AssignmentInputs) -> SourceReport |
     """Request a report on the source. For a promotion without data loss, retry until it has the source's history."""
     # The address of a fenced source leads to no server for a moment after the fence, or after a lost Pod.
     needs_source = desired.promotion_token and not desired.allow_data_loss
-    timeout_s = reports.PROBLEM_TIMEOUT_S if needs_source else 0
+    timeout_s = reports.REPORT_TIMEOUT_S if needs_source else 0
+    began_at = time.monotonic()
     report = None
     for _ in Poll("the source", timeout_s, POLL_S):
         report = reports.request_report(group.discovery, desired.ref.transport)
-        if report and report.history:
+        has_timed_out = time.monotonic() - began_at >= reports.promotion_timeout_s(desired, report)
+        if has_timed_out or (report and report.history):
             break
     return report
 

@@ -17,14 +17,26 @@ from valkeyctl.kube.api.portforward import DIRECT, SocketLike, open_tunnel
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.serialization import decode
-from valkeyctl.operations.inputs.props import InstanceRef
+from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef
 from valkeyctl.operations.inputs.session import read_published_state
 from valkeyctl.operations.steps.pods.agents import request_agent
 
 PROBLEM_TIMEOUT_S = 10.0
 """Seconds for which a problem must persist before the update fails. A new Role or NetworkPolicy takes effect later."""
+REPORT_TIMEOUT_S = 60.0
+"""Seconds for which a planned promotion waits for an agent to report at all."""
 _REQUEST_TIMEOUT_S = 3.0
 _REQUEST_INTERVAL_S = 0.3
+
+
+def promotion_timeout_s(desired: AssignmentInputs, report: SourceReport | None) -> float:
+    """Return the seconds after which a promotion that still has an obstacle is refused or forced. Pure.
+
+    A missing report says nothing about the source, and refusing a planned promotion leaves both sites read-only.
+    A forced promotion does not wait longer for one, because it ends an outage.
+    """
+    is_planned = bool(desired.promotion_token) and not desired.allow_data_loss
+    return REPORT_TIMEOUT_S if is_planned and report is None else PROBLEM_TIMEOUT_S
 
 
 def current_source(api: Api, ref: InstanceRef, recorded: SourceConfig | None) -> SourceConfig | None:

@@ -15,6 +15,7 @@ from valkeyctl.operations.inputs.props import AssignmentInputs
 
 IDLE_S = 3.0
 """Seconds without a write after which the source's clients count as stopped."""
+_NO_REPORT = "no agent has reported the state of the source (that needs a running Pod, and `pods/portforward`)"
 
 
 def not_new_error(source: SourceConfig, cause: str) -> ChangeRefusedError:
@@ -31,7 +32,7 @@ def not_new_error(source: SourceConfig, cause: str) -> ChangeRefusedError:
 def cutover_obstacle(report: SourceReport | None) -> str:
     """Return why a cutover could lose writes according to `report`, or "" if the copy is complete."""
     if report is None:
-        return "no agent has reported the state of the source"
+        return _NO_REPORT
     if report.problem is not None:
         return report.problem.as_error().problem
     if not report.linked or report.lag_bytes is None:
@@ -65,8 +66,10 @@ def promotion_obstacle(
 
 
 def _source_obstacle(report: SourceReport | None, stream: str, offset: int) -> str:
-    if report is None or report.history is None:
-        cause = f" ({report.problem.as_error().problem})" if report and report.problem else ""
+    if report is None:
+        return _NO_REPORT
+    if report.history is None:
+        cause = f" ({report.problem.as_error().problem})" if report.problem else ""
         return f"the source cannot be queried, so it may be active{cause}"
     # A member that has restarted has no offset.
     expected_offset = offset if report.history.replication_id == stream else 0

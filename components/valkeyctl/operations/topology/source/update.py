@@ -206,8 +206,10 @@ class SourceUpdate:
         if view.primaries or not self._may_have_data(view) or reverts_fence(self._desired, self.record):
             return Done()  # A member was promoted by hand, or the instance has never been a complete standby.
         token = self._desired.promotion_token
-        has_timed_out = self._reports.waited_s >= reports.PROBLEM_TIMEOUT_S
-        if not (obstacle := promotion_obstacle(token, self.record, view, self._reports.poll())):
+        waited_s = self._reports.waited_s
+        report = self._reports.poll()
+        has_timed_out = waited_s >= reports.promotion_timeout_s(self._desired, report)
+        if not (obstacle := promotion_obstacle(token, self.record, view, report)):
             self._context.log(f"verified that {source.address} is read-only, and has no write after the token")
             return Done()
         if self._desired.allow_data_loss and (has_timed_out or not token):
