@@ -168,7 +168,8 @@ def test_standby_follows_failovers_and_keeps_its_data_when_the_source_is_lost() 
             east.pods.start_pod(primary, empty=True)
             eventually(east.pods.settled, east.pods)
             east.write(key)
-            eventually(lambda key=key: west.has(key), west.pods)
+            # A replica that starts and loses its primary within a second would look like a restart from a snapshot.
+            eventually(lambda key=key: east.has(key) and west.has(key), west.pods)
 
         east.entrance.is_cut = True
         east.pods.restart_all(empty=[FIRST, SECOND])
