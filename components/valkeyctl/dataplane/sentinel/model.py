@@ -154,9 +154,17 @@ class Monitored:
     other_sentinels: int = 0
 
     @property
+    def answers_pings(self) -> bool:
+        """Return whether the Sentinel gets valid replies from the primary, even if it is reconnecting right now.
+
+        While an agent pauses writes, it closes the Sentinels' connections, so they are disconnected most of the time.
+        """
+        return not self.down and self.ping_age_ms <= SILENT_MS
+
+    @property
     def is_reachable(self) -> bool:
         """Return whether the Sentinel is connected to the primary and gets valid replies."""
-        return self.linked and not self.down and self.ping_age_ms <= SILENT_MS
+        return self.linked and self.answers_pings
 
     @property
     def is_healthy(self) -> bool:

@@ -190,7 +190,7 @@ def update_settings(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     for member, monitored in state.monitoring.items():
         is_running = any(state.is_at(monitored.address, server) for server in state.servers.values())
         needs_password = is_running and state.spec.authenticated
-        if needs_password and (not monitored.is_reachable or state.rejected_by(member)):
+        if needs_password and (not monitored.answers_pings or state.rejected_by(member)):
             builder.add(SetAuth(member, state.spec.name))
         elif state.spec.authenticated and state.misdirected(member):
             builder.add(Reconnect(member, state.spec.name))

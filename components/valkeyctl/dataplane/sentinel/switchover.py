@@ -78,7 +78,7 @@ def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Prefe
     preference = Preference(wanted, DEFAULT_PRIORITY)
     replica = state.servers.get(wanted)
     target = _announced_address(state, primary, replica) if replica is not None else None
-    healthy = [member for member in state.agreeing if state.monitoring[member].is_healthy]
+    healthy = [member for member in state.agreeing if state.monitoring[member].answers_pings]
     ready = len(healthy) >= majority(state.spec.sentinels) and not state.disagreeing
     if replica is None or target is None or not _is_good_copy(state, primary, replica) or not ready or builder.actions:
         builder.symptom(wanted, f"it is ready for a switchover from {primary.member}")

@@ -29,7 +29,7 @@ def test_differing_parameters_are_set() -> None:
     assert actions(world) == (steps.SetParameters(sentinel(2), NAME, Parameters(2000, 9000, 1)),)
 
 
-@pytest.mark.parametrize("fields", [{"linked": False}, {"down": True}, {"ping_age_ms": 3000}])
+@pytest.mark.parametrize("fields", [{"linked": False, "ping_age_ms": 3000}, {"down": True}, {"ping_age_ms": 3000}])
 def test_credentials_are_set_when_sentinel_cannot_reach_primary(fields: dict[str, int]) -> None:
     world = formed()
     view = monitoring(world.view(), 1, **fields)

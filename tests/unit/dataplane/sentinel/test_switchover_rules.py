@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from tests.unit.dataplane.sentinel.views import (
     actions,
     monitoring,
@@ -29,6 +31,22 @@ def test_no_switchover_while_failover_is_imminent() -> None:
     for ordinal in range(2):
         view = monitoring(view, ordinal, down=True, objectively_down=True)
     assert planned(view, world.spec) == ()
+
+
+@pytest.mark.parametrize("disconnected", [1, 2, 3])
+@pytest.mark.parametrize(("ping_age_ms", "expected"), [(900, steps.SentinelFailover), (3000, steps.SetAuth)])
+def test_switchover_needs_recent_replies_of_the_primary_but_no_open_connection(
+    disconnected: int, ping_age_ms: int, expected: type[steps.Action]
+) -> None:
+    """While an agent pauses writes, it closes the Sentinels' connections more often than they reconnect."""
+    world = formed(spec_of(members=2, requested_primary=member(1)))
+    for step in actions(world):
+        world.apply(step)
+    view = world.view()
+    for ordinal in range(disconnected):
+        view = monitoring(view, ordinal, linked=False, ping_age_ms=ping_age_ms)
+    kinds = {type(step) for step in planned(view, replace(world.spec, authenticated=True))}
+    assert kinds - {steps.SetInfoPeriod} == {expected}
 
 
 def test_isolated_sentinel_does_not_lead_switchover() -> None:
