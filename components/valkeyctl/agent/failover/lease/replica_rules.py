@@ -120,7 +120,7 @@ def _promote_or_transfer(state: LeaseState, spec: ReplicationSpec, peers: PeerSt
         peers = _with_api_access(peers)
     choice = _choose(state, spec, {**peers, state.me.member: state.own}, last=state.me.member)
     if choice.winner == state.me.member:
-        return _promote(state)
+        return _promote(state, peers)
     if choice.winner is None:
         return Idle(f"not promoting: {choice.why}")
     target = peers[choice.winner]
@@ -136,8 +136,14 @@ def _why_another_may_write(state: LeaseState, peers: PeerStatuses) -> str:
     return "the Lease was rolled back, and a later holder may still accept writes" if state.rolled_back else ""
 
 
-def _promote(state: LeaseState) -> Action:
-    """Promote the local server, first extending its deadline if less than `MIN_REMAINING_S` remains."""
+def _promote(state: LeaseState, peers: PeerStatuses) -> Action:
+    """Promote the local server, first extending its deadline if less than `MIN_REMAINING_S` remains.
+
+    A peer can still be a writable primary if etcd was restored before this agent started.
+    """
+    for peer in peers.values():
+        if peer.is_primary and peer.writable_s > 0:
+            return Idle(f"not promoting: {peer.member} may still accept writes")
     if state.remaining_s >= MIN_REMAINING_S:
         return PromoteSelf("this member holds the Lease, and no reachable member has newer data")
     if state.candidates == frozenset({state.me.member}):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.desired_state import ReplicationSection
 
@@ -102,3 +102,15 @@ def test_holder_from_restored_snapshot_does_not_become_second_primary(
     world.run(20.0)
     assert world.settled(), world.logs()
     assert set(world.acknowledged) <= set(world.servers[world.primary].log)
+
+
+def test_new_pod_that_a_restored_lease_names_waits_for_a_primary_with_the_same_data() -> None:
+    """The simulation raises on two primaries. Without a replica, the first accepts no write that makes it newer."""
+    with simulated(2, persistent=True, min_replicas=1) as world:
+        world.force_delete(ZERO)
+        world.run(0.5)
+        world.restore_store()
+        world.run(40.0)
+        assert world.settled(), world.logs()
+        assert world.primary is not None
+        assert set(world.acknowledged) <= set(world.servers[world.primary].log)
