@@ -8,7 +8,7 @@ from tests.e2e.harness.program import Result
 def assert_ran_as_previewed(preview: Result, update: Result, *expected: str) -> None:
     """Assert that each instance ran the stages of its preview, and that those of a changed one are `expected`.
 
-    An instance that only reconciles names no stage.
+    An instance names no stage if its Pods and slots stay as they are.
     """
     previewed = _stages(preview, "stages")
     assert _stages(update, "stage") == previewed

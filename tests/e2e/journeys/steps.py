@@ -315,7 +315,7 @@ def upgrade(deployment: Deployment[Any]) -> Result:
     with deployment.writing(must_recover=True):
         result = deployment.apply()
         assert minor_versions(deployment) == {"9.1"}
-    assert_ran_as_previewed(preview, result, "replace", "reconcile")
+    assert_ran_as_previewed(preview, result, "replace Pods")
     after = deployment.pod_uids()
     assert after.keys() == before.keys()
     assert set(after.values()).isdisjoint(before.values())

@@ -130,7 +130,7 @@ def test_up_reverts_kubernetes_drift(deployment: Deployment[Cluster], cluster: C
     assert f"container server has image {steps.MISSING_IMAGE}" in preview.output
     update = stack.up()
     assert update.changes() == expected
-    assert_ran_as_previewed(preview, update, "replace", "reconcile")
+    assert_ran_as_previewed(preview, update, "replace Pods")
     assert steps.MISSING_IMAGE not in json.dumps(cluster.pods()[replica]["spec"])
     (budget,) = kube.items("poddisruptionbudgets", stack.namespace)
     assert budget["spec"]["maxUnavailable"] == 1
@@ -158,7 +158,7 @@ def test_scale_out_is_killed_and_resumed(deployment: Deployment[Cluster], cluste
         steps.kill_update(stack, lambda mark: re.search(r"^say .* \d+ of 4096 slots migrated", mark) is not None)
         nodes = probe.observe(cluster.kube, stack.namespace, INSTANCE).values()
         assert sum(len(node.slots) for node in nodes if node.shard == 3) < 4096, "the migration must be incomplete"
-        assert_ran_as_previewed(preview, deployment.apply(), "migrate", "reconcile")
+        assert_ran_as_previewed(preview, deployment.apply(), "migrate slots")
         after = cluster.ready()
     assert probe.spread(after) == [4096] * 4
     assert slots_moved(before, after) == 4096

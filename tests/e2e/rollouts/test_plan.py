@@ -47,14 +47,16 @@ def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> 
 
     stack.env["ADD_LABEL"] = "true"
     preview = stack.run("preview")
-    assert_ran_as_previewed(preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "surge", "replace", "scale in", "reconcile")
+    assert_ran_as_previewed(
+        preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "add extra copies", "replace Pods", "remove extra copies"
+    )
 
     # The quota fits two larger Pods, but no third.
     allow_memory_requests(kube, stack.namespace, "768Mi")
     stack.merge(INSTANCE, resources=resources("256Mi"), restart="now")
     preview = stack.run("preview")
     assert "without an extra copy (ResourceQuota" in preview.log.diagnostics()
-    assert_ran_as_previewed(preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "resize", "replace", "reconcile")
+    assert_ran_as_previewed(preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "resize Pods", "replace Pods")
     assert [probe.command(kube, stack.namespace, pod, "GET key").strip() for pod in pods] == ["kept", "kept"]
 
     stack.run("preview", "--expect-no-changes")

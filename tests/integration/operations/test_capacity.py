@@ -127,12 +127,12 @@ def test_scale_in_with_more_memory_and_a_restart_keeps_the_previewed_order(
         SlotAssignmentProvider().diff("id", env.outs, env.inputs(**more, memory_limit=limit_mib * MIB))
         return re.findall(r"stages: (.*)", capsys.readouterr().err)
 
-    assert stages(512) == ["replace, migrate, reconcile"], "an old Pod keeps its `maxmemory` if the limit grows"
+    assert stages(512) == ["replace Pods, migrate slots"], "an old Pod keeps its `maxmemory` if the limit grows"
     previewed = stages(256)
     # Under the same limit, the agents apply the new ConfigMap before the update makes its plan.
     for member in env.fleet.spec.members:
         env.fleet.execute(member, "CONFIG", "SET", "maxmemory", HIGH_MAXMEMORY)
-    assert previewed == stages(256) == ["migrate, replace, reconcile"]
+    assert previewed == stages(256) == ["migrate slots, replace Pods"]
 
 
 def test_refused_large_key_migrates_after_the_rollout_that_raises_the_limit(

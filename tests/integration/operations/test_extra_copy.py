@@ -151,7 +151,11 @@ def test_shards_go_together_and_switch_over_once(instance: Instance, capsys: pyt
     assert "temporary replicas s0-2, s1-2, s2-2" in preview
     assert "3 of 3 shards at a time" in preview
     instance.roll_out()
-    assert re.findall("(?m)^stage: (.*)", capsys.readouterr().err) == ["surge", "replace", "scale in", "reconcile"]
+    assert re.findall("(?m)^stage: (.*)", capsys.readouterr().err) == [
+        "add extra copies",
+        "replace Pods",
+        "remove extra copies",
+    ]
     assert [member.ordinal for member in instance.sets.made] == [2, 2, 2, 1, 1, 1, 0, 0, 0]
     assert {step.partition(":")[0] for step in instance.steps if "switch over" in step} == {"s0-1", "s1-1", "s2-1"}
     assert instance.env.changes(**instance.inputs()) is False

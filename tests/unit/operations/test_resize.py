@@ -362,7 +362,7 @@ def observe(world: World, limit_mib: int) -> tuple[list[str], ResizePlan]:
 
 
 def test_higher_limit_precedes_the_first_sync_of_a_rollout(world: World) -> None:
-    rollout = ["surge", "replace", "scale in", "reconcile"]
+    rollout = ["add extra copies", "replace Pods", "remove extra copies", "reconcile"]
     for member in MEMBERS:
         world.manifest(member)["metadata"]["annotations"][REVISION_ANNOTATION] = "other+256"
     assert observe(world, 128)[0] == rollout, "a lower limit comes with the new Pods"
@@ -374,7 +374,7 @@ def test_higher_limit_precedes_the_first_sync_of_a_rollout(world: World) -> None
     assert observe(world, 512)[0] == rollout, "a resize that Kubernetes refuses does not start"
     world.fake.fault = lambda _, __: None
     stages, resize = observe(world, 512)
-    assert stages == previewed == ["resize", *rollout]
+    assert stages == previewed == ["resize Pods", *rollout]
 
     desired = AssignmentInputs(replicas=1, memory_limit=512 * MIB)
     execute.Resizer(desired, world.discovery, Mock(ConnectionPool), world, world).run(resize)
@@ -386,7 +386,7 @@ def test_limit_that_admission_has_lowered_is_not_raised_for_a_rollout(world: Wor
     for manifest in map(world.manifest, MEMBERS):
         manifest["metadata"]["annotations"][REVISION_ANNOTATION] = "other+256"
         server_status(manifest)["resources"] = {"limits": {"memory": "128Mi"}}
-    assert "resize" not in observe(world, 256)[0]
+    assert "resize Pods" not in observe(world, 256)[0]
 
 
 @pytest.mark.parametrize("transformed", ["", "labels", "annotations"])

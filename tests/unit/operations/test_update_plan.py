@@ -203,14 +203,26 @@ def test_killed_update_is_resumed_or_reverted_without_stopping_the_last_copy(
 @pytest.mark.parametrize(
     ("faults", "migration", "expected"),
     [
-        (Faults(), PendingMigration.NEEDS_NEW_PODS, "resize, surge, replace, migrate, scale in, reconcile"),
-        (Faults(), PendingMigration.READY, "resize, surge, migrate, replace, scale in, reconcile"),
-        (Faults(quota=True), PendingMigration.NONE, "resize, replace, reconcile"),
-        (Faults(quota=True, large_key=True), PendingMigration.READY, "resize, migrate, replace, migrate, reconcile"),
+        (
+            Faults(),
+            PendingMigration.NEEDS_NEW_PODS,
+            "resize Pods, add extra copies, replace Pods, migrate slots, remove extra copies, reconcile",
+        ),
+        (
+            Faults(),
+            PendingMigration.READY,
+            "resize Pods, add extra copies, migrate slots, replace Pods, remove extra copies, reconcile",
+        ),
+        (Faults(quota=True), PendingMigration.NONE, "resize Pods, replace Pods, reconcile"),
+        (
+            Faults(quota=True, large_key=True),
+            PendingMigration.READY,
+            "resize Pods, migrate slots, replace Pods, migrate slots, reconcile",
+        ),
         (
             Faults(no_room_for_member=True),
             PendingMigration.NONE,
-            "resize, surge, replace, scale in, replace, reconcile",
+            "resize Pods, add extra copies, replace Pods, remove extra copies, replace Pods, reconcile",
         ),
     ],
 )

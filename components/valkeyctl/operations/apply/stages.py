@@ -95,7 +95,7 @@ class StageRunner:
         """Show the next stage, and warn of what the plan does without. Raises NoRoomError if it must not."""
         context = self._context
         is_first = self._history == History()
-        if not (is_first and plan.only_reconciles):
+        if not plan.only_reconciles:
             context.progress(f"stage: {plan.stages[0].name}")
         if is_first and not resize.resizes:  # Otherwise the `Resizer` warns.
             for line in describe_obstacles(resize.obstacles):

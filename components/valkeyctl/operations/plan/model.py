@@ -75,14 +75,14 @@ class Shape:
 class Resize:
     """Change the CPU and memory of running Pods."""
 
-    name: ClassVar[str] = "resize"
+    name: ClassVar[str] = "resize Pods"
 
 
 @dataclass(frozen=True)
 class Surge:
     """Add the temporary `members`, so that the instance has `shape`."""
 
-    name: ClassVar[str] = "surge"
+    name: ClassVar[str] = "add extra copies"
     shape: Shape
     members: tuple[Member, ...]
 
@@ -91,7 +91,7 @@ class Surge:
 class Replace:
     """Replace the outdated `pods` in a rolling update, and wait until every member is in sync. No slot migrates."""
 
-    name: ClassVar[str] = "replace"
+    name: ClassVar[str] = "replace Pods"
     shape: Shape
     pods: tuple[PodState, ...]
 
@@ -100,7 +100,7 @@ class Replace:
 class Migrate:
     """Join the new shards of a cluster, and migrate the slots: a scale-out, a rebalance or the drain of a shard."""
 
-    name: ClassVar[str] = "migrate"
+    name: ClassVar[str] = "migrate slots"
     shape: Shape
     precedes_rollout: bool = False
 
@@ -109,7 +109,7 @@ class Migrate:
 class ScaleIn:
     """Switch over from the temporary Pods that `shape` lacks, and remove them."""
 
-    name: ClassVar[str] = "scale in"
+    name: ClassVar[str] = "remove extra copies"
     shape: Shape
 
 

@@ -122,9 +122,10 @@ def log_agents(olds: Props, checks: AgentChecks, engine: Engine) -> None:
 
 
 def log_stages(plan: UpdatePlan, engine: Engine) -> None:
-    """Log the names of the stages, unless the update leaves the Pods and the slots as they are."""
-    if not plan.only_reconciles:
-        engine.info(f"stages: {', '.join(stage.name for stage in plan.stages)}")
+    """Log the names of the stages. `Reconcile` is left out, because every update ends with it."""
+    names = [stage.name for stage in plan.stages if not isinstance(stage, Reconcile)]
+    if names:
+        engine.info(f"stages: {', '.join(names)}")
 
 
 def log_steps(change: SpecChange, observed: Observation, engine: Engine) -> None:
@@ -165,7 +166,7 @@ def _describe_stages(change: SpecChange, observed: Observation) -> Iterator[str]
             case Migrate() | Replace():
                 yield from details.pop(type(stage))
             case ScaleIn():
-                yield "remove the extra copies" if stage.shape.surge else "remove the temporary replicas"
+                yield "remove the optional extra copies" if stage.shape.surge else "remove the extra copies"
             case Reconcile():
                 # Switchovers without a rollout, and slots whose servers did not respond.
                 yield from chain.from_iterable(details.values())
