@@ -59,8 +59,8 @@ class Rollout(InstanceRollout):
     max_parallel_shards: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] | None = Field(
         default=None,
         description=f"Maximum number of shards to update at a time, from 1 to {MAX_SHARDS}. Defaults to all shards if "
-        "they have an extra copy, and otherwise to a quarter of "
-        "`shards`, rounded down, and at least 1. Within a shard, Pods are replaced one by one: first the replicas, "
+        "they have an extra copy, and otherwise to a quarter of `shards`, rounded down. That is at least 1, or at "
+        "least 3 with two or more `replicas`. Within a shard, Pods are replaced one by one: first the replicas, "
         "each in sync before the next, and then the primary after a switchover.",
         examples=[2],
     )

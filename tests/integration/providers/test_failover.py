@@ -94,7 +94,7 @@ def test_rollout_replaces_pods_in_order_without_losing_writes(
 ) -> None:
     env.create()
     assert env.preview(capsys, workload_revision="r2") == [
-        "to do: replace Pods: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0"
+        "to do: replace Pods: s0-1, then s0-2, then switch over from s0-0 to s0-1, then s0-0"
     ]
     env.sets.declare("r2")
     with Writer(env.group) as writer:

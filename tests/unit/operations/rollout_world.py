@@ -76,7 +76,8 @@ class Rollout:
             self.check_safety(step)
             for member in step.members:
                 self.replaced.append(member)
-                self.pods[member] = pod_of(member)
+                created_at = f"{len(self.replaced):04}"
+                self.pods[member] = pod_of(member, node=self.pods[member].node, created_at=created_at)
                 self.world.recreate(member)
             self.world.settle()
             if not step.loses_data:

@@ -85,9 +85,9 @@ def test_replica_stays_until_the_extra_copy_is_good() -> None:
     step = Replace((OUTDATED.member,))
     rollout.world.recreate(EXTRA)
     rollout.world.settle()
-    assert await_extra_copies(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods, step, [EXTRA])
+    assert await_extra_copies(ObservedCluster(rollout.spec, rollout.world.view(), [EXTRA]), rollout.pods, step)
     rollout.reconcile()
-    assert not await_extra_copies(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods, step, [EXTRA])
+    assert not await_extra_copies(ObservedCluster(rollout.spec, rollout.world.view(), [EXTRA]), rollout.pods, step)
 
 
 @pytest.mark.parametrize(("reason", "is_replaced"), [("Error", False), ("CrashLoopBackOff", True)])

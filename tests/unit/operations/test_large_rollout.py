@@ -156,12 +156,13 @@ class LargeCluster(Rollout[Spec, View, Action]):
         return Steps((), waits) if waits else Done()
 
     def _observed(self, spec: Spec, view: View) -> ObservedInstance:  # noqa: ARG002
-        def other_member(shard: int) -> Member:
+        def other_member(shard: int, _preferred: int | None = None) -> Member:
             return Member(shard, 1 - self.primaries[shard])
 
         instance = Mock(spec=["spec", "shards", "has_lost_slots", "pending_work", "switchover_candidate"])
         instance.replica_copy = lambda member: Copy(has_data=self._link(member) == IN_SYNC)
         instance.spec, instance.has_lost_slots, instance.switchover_candidate = spec, False, other_member
+        instance.extra_copies = ()
         instance.shards = {
             i: ObservedShard(i, {other_member(i): self._servers[other_member(i)]}, Member(i, ordinal), None)
             for i, ordinal in self.primaries.items()
@@ -179,7 +180,7 @@ def starts_normally(_member: Member, age_s: float) -> ReplicaLink | None:
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> LargeCluster:
-    return LargeCluster(monkeypatch, default_parallel_shards(SPEC.shards))
+    return LargeCluster(monkeypatch, default_parallel_shards(SPEC.shards, SPEC.replicas))
 
 
 def test_rollout_outlasts_timeout_in_batches_of_a_quarter(cluster: LargeCluster) -> None:

@@ -55,8 +55,8 @@ def test_replicas_are_replaced_one_at_a_time() -> None:
     rollout = simulate_rollout(spec_of(3, 2))
     first = rollout.run()[:4]
     assert first == [
-        Replace((Member(0, 2),)),
         Replace((Member(0, 1),)),
+        Replace((Member(0, 2),)),
         SwitchPrimaries({0: 1}),
         Replace((Member(0, 0),)),
     ]
@@ -84,13 +84,18 @@ def test_switchover_targets_pinned_primary() -> None:
     )
 
 
-@pytest.mark.parametrize(("shards", "expected"), [(1, 1), (3, 1), (7, 1), (8, 2), (12, 3), (128, 32)])
-def test_default_batch_is_a_quarter_of_the_shards(shards: int, expected: int) -> None:
+@pytest.mark.parametrize(
+    ("shards", "replicas", "expected"),
+    [(1, 1, 1), (7, 1, 1), (8, 1, 2), (128, 1, 32), (3, 2, 3), (15, 2, 3), (16, 2, 4)],
+)
+def test_default_batch_is_a_quarter_or_three_shards_that_keep_a_replica(
+    shards: int, replicas: int, expected: int
+) -> None:
     layout = describe_layout(planned_layout(shards))
-    props = {"instance": "t", "namespace": "n", "shards": shards, "replicas": 1, "layout": layout}
+    props = {"instance": "t", "namespace": "n", "shards": shards, "replicas": replicas, "layout": layout}
     desired = parse_inputs({**props, "parallel_shards": None})
-    assert ClusterTopology(desired).rollout_options.parallel_shards == expected
-    assert ClusterTopology(replace(desired, parallel_shards=5)).rollout_options.parallel_shards == 5
+    assert ClusterTopology(desired).rollout_options(None).parallel_shards == expected
+    assert ClusterTopology(replace(desired, parallel_shards=5)).rollout_options(None).parallel_shards == 5
 
 
 def test_batches_follow_a_single_first_pod() -> None:
@@ -277,39 +282,43 @@ def test_restart_warning_lists_only_copies_first() -> None:
 def test_preview_lists_pods_and_switchovers_in_order() -> None:
     rollout = simulate_rollout(spec_of(3, 2))
     pods = {**rollout.pods, Member(2, 1): replace(rollout.pods[Member(2, 1)], server_running=False)}
-    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), pods) == (
+    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), pods, RolloutOptions()) == (
         "replace Pods that are not running: s2-1",
         "replace Pods of shard 2: s2-2, then switch over from s2-0 to s2-1, then s2-0",
-        "replace Pods of shard 0: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0",
-        "replace Pods of shard 1: s1-2, then s1-1, then switch over from s1-0 to s1-1, then s1-0",
+        "replace Pods of shard 0: s0-1, then s0-2, then switch over from s0-0 to s0-1, then s0-0",
+        "replace Pods of shard 1: s1-1, then s1-2, then switch over from s1-0 to s1-1, then s1-0",
     )
     begun = {**rollout.pods, Member(2, 2): pod_of(Member(2, 2))}
-    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), begun)[0].startswith(
+    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), begun, RolloutOptions())[0].startswith(
         "replace Pods of shard 2: s2-1, then switch over"
     )
     current = {m: pod_of(m) for m in rollout.spec.members}
-    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), current) == ()
+    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), current, RolloutOptions()) == ()
     placed = replace(rollout.spec, primaries={0: 0, 1: 2})
-    assert preview_rollout(ObservedCluster(placed, rollout.world.view()), current) == ("switch over from s1-0 to s1-2",)
+    assert preview_rollout(ObservedCluster(placed, rollout.world.view()), current, RolloutOptions()) == (
+        "switch over from s1-0 to s1-2",
+    )
 
 
 def test_preview_includes_switchovers_to_pinned_primaries() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     placed = replace(rollout.spec, primaries={0: 0, 1: 1, 2: 1})
     pods = {**rollout.pods, S20: pod_of(S20)}
-    assert preview_rollout(ObservedCluster(placed, rollout.world.view()), pods) == (
+    assert preview_rollout(ObservedCluster(placed, rollout.world.view()), pods, RolloutOptions()) == (
         "replace Pods of shard 2: s2-1",
         "replace Pods of shard 0: s0-1, then switch over from s0-0 to s0-1, then s0-0, then switch back to s0-0",
         "replace Pods of shard 1: s1-1, then switch over from s1-0 to s1-1, then s1-0",
         "switch over from s2-0 to s2-1",
     )
     no_replicas = simulate_rollout(spec_of(2, 0, primaries={0: 0}, persistent=True))
-    assert preview_rollout(ObservedCluster(no_replicas.spec, no_replicas.world.view()), no_replicas.pods) == (
+    assert preview_rollout(
+        ObservedCluster(no_replicas.spec, no_replicas.world.view()), no_replicas.pods, RolloutOptions()
+    ) == (
         "replace Pods of shard 0: s0-0",
         "replace Pods of shard 1: s1-0",
     )
     loses = replace(no_replicas.spec, persistent=False, accept_data_loss=True)
-    output = preview_rollout(ObservedCluster(loses, no_replicas.world.view()), no_replicas.pods)
+    output = preview_rollout(ObservedCluster(loses, no_replicas.world.view()), no_replicas.pods, RolloutOptions())
     assert all(line.endswith(" 1 key)") and "DATA LOSS" in line for line in output), output
 
 

@@ -1,10 +1,12 @@
 """The rollout planner: the order of Pod replacements and switchovers, and its preview. Pure.
 
 A rollout moves Pods to the latest template without interrupting service (ADR 17). It first replaces Pods that run no
-server. Then, for each shard, it replaces the replicas one by one, waiting for each to synchronize, switches the primary
-over, and replaces the old primary. A batch of shards takes these steps together. A replication group is a single
-shard with index 0. Pods that get their first volume go in ascending order, with more switchovers (ADR 32). Every step
-is planned from freshly observed state, so a rollout can be interrupted at any point.
+server. Then, for each shard, it replaces the replicas one by one, starting with the next primary, and waits for each to
+synchronize. It then switches the primary over, and replaces the old primary. A batch of shards takes these steps
+together. A replication group is a single shard with index 0.
+
+Pods that get their first volume go in ascending order, with more switchovers (ADR 32). Every step is planned from
+freshly observed state, so a rollout can be interrupted at any point.
 
 `plan_rollout` and `_next_step` define the order. Sentinels have their own planner in `sentinels`.
 """
@@ -13,13 +15,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.info import DiskProblem, minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import Member, Spec, pluralize
 from valkeyctl.dataplane.view import ObservedServer, Role, View
 from valkeyctl.kube.pods.state import OUT_OF_MEMORY, PodState, VolumeChange
+from valkeyctl.operations.plan.next_primaries import choose_next_primaries, predict_final_primaries
 from valkeyctl.operations.plan.rollout_model import (
     Await,
     Finished,
@@ -38,11 +41,13 @@ from valkeyctl.operations.plan.rollout_model import (
 from valkeyctl.operations.plan.stranded import describe_stranded, stranded_members
 
 
-class _OutdatedShard(NamedTuple):
-    """A shard and its outdated members, in the order of replacement."""
+@dataclass(frozen=True)
+class _OutdatedShard:
+    """A shard, its outdated members in the order of replacement, and the member that should be its next primary."""
 
     shard: ObservedShard
     members: Sequence[Member]
+    next_primary: Member | None
 
 
 def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -> RolloutStep:
@@ -61,34 +66,35 @@ def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions
     stopping = [member for member, pod in pods.items() if pod.terminating or not pod.server_running]
     # A broken template must cost only one Pod, so batches begin once a Pod works with the new template.
     batch_size = options.parallel_shards if _has_updated_pod(pods) else 1
-    queue = _in_rollout_order(instance, outdated)
     refusal = _downgrade_refusal(instance, outdated, options.version)
     if unhealthy := pending.members.union(missing, stopping):
         if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, batch_size):
-            is_alone = refusal or any(pod.volume_change for pod in pods.values())
-            return Replace(replaceable if is_alone else _with_rest_of_batch(instance, replaceable, queue, batch_size))
+            if refusal or any(pod.volume_change for pod in pods.values()):
+                return Replace(replaceable)
+            queue = _in_rollout_order(instance, pods, options)
+            return Replace(_with_rest_of_batch(instance, replaceable, queue, batch_size))
         reason = f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
         return Await(pending.description or reason)
-    batch = _next_batch(instance, pods, queue, batch_size)
+    batch = _next_batch(instance, pods, _in_rollout_order(instance, pods, options), batch_size)
     return refusal or _await_new_volumes(pods, batch) or _next_step(instance, pods, batch)
 
 
 def plan_meanwhile(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -> Replace | None:
-    """Return the next replicas of later shards, to replace while the switchover that `plan_rollout` chose must wait.
+    """Return replicas of later shards to replace while the current batch waits for DNS caches, or None.
 
-    Without that, each batch would wait for DNS caches in turn. Volumes change in one batch at a time.
+    Their own wait for DNS caches then passes at the same time. This does not apply to a change of volumes, which
+    reaches only one batch at a time.
     """
     if any(pod.volume_change for pod in pods.values()):
         return None
-    queue = _in_rollout_order(instance, [member for member, pod in pods.items() if pod.needs_replacement])
+    queue = _in_rollout_order(instance, pods, options)
     later = [entry for entry in queue if _next_replicas([entry])]
     return Replace(_next_replicas(_next_batch(instance, pods, later, options.parallel_shards))) if later else None
 
 
-def await_extra_copies(
-    instance: ObservedInstance, pods: Pods, step: RolloutStep, extra: Collection[Member]
-) -> Await | None:
-    """Return a wait if `step` would stop a good copy while the `extra` copy of its shard is not one."""
+def await_extra_copies(instance: ObservedInstance, pods: Pods, step: RolloutStep) -> Await | None:
+    """Return a wait if `step` would stop a good copy before the extra copy of that shard is in sync."""
+    extra = instance.extra_copies
     stopping = step.members if extra and isinstance(step, Replace) else ()
     shards = {member.shard for member in stopping if copy_flaw(instance, pods, member) is None}
     for member in extra:
@@ -104,9 +110,11 @@ def _has_updated_pod(pods: Pods) -> bool:
 def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
     """Return the members whose Pod is outdated and runs no server.
 
-    An old template can no longer be fixed, so only a replacement helps these Pods. They hold no data outside their
-    volumes, so all of them can be replaced together. This is how a corrected configuration reaches them. They keep
-    a bound volume, which may have the only copy. A Pod whose PVC is terminating would lose it, so it is left out.
+    Only a new Pod gets the corrected template or configuration, so waiting does not help these Pods. They hold no data
+    in memory, so all of them can be replaced together.
+
+    A bound volume may have the only copy of the data, so the replacement keeps it. A Pod whose PVC is terminating is
+    left out, because Kubernetes would delete that volume as soon as the Pod is gone.
     """
     return tuple(
         member
@@ -119,10 +127,10 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
 
 
 def _awaits_failover(instance: ObservedInstance, pod: PodState) -> bool:
-    """Return whether the Pod's server has just crashed, may have been the primary, and could have a successor.
+    """Return whether the Pod must stay for a failover: its server has just crashed, and may have been the primary.
 
-    Its agent lets a replica take over at once, even without a majority (ADR 12). The kubelet ends this state: it
-    restarts the container or reports a crash loop.
+    The Pod's agent confirms that the server is down, which lets a replica take over at once (ADR 12). The wait is
+    short, because the kubelet soon restarts the container or reports a crash loop.
     """
     if pod.phase != "Running" or pod.reason not in ("Error", OUT_OF_MEMORY):
         return False
@@ -131,11 +139,11 @@ def _awaits_failover(instance: ObservedInstance, pod: PodState) -> bool:
 
 
 def _await_new_volumes(pods: Pods, batch: Sequence[_OutdatedShard]) -> Await | None:
-    """Return a wait if a shard is about to delete a PVC, and an updated member's own is not complete."""
-    for shard, members in batch:
-        if any(pods[member].volume_change for member in members):
-            for member, server in shard.servers.items():
-                if member not in members and (server.disk_problem or server.rewriting_aof):
+    """Return a wait if a shard is about to delete a PVC before its updated members have a complete AOF."""
+    for entry in batch:
+        if any(pods[member].volume_change for member in entry.members):
+            for member, server in entry.shard.servers.items():
+                if member not in entry.members and (server.disk_problem or server.rewriting_aof):
                     return Await(f"{member}: {server.disk_problem or DiskProblem.AOF_REWRITING}")
     return None
 
@@ -145,13 +153,17 @@ def _next_step(instance: ObservedInstance, pods: Pods, batch: Sequence[_Outdated
 
     Only replicas are replaced together. They have no vote, so a batch of any size leaves the majority intact.
     """
-    first, members = batch[0]
+    first = batch[0].shard
+    members = batch[0].members
     if instance.spec.replicas == 0 and not first.takes_no_writes and first.primary in (None, members[0]):
         return _replace_only_member(instance, first.servers[members[0]], pods[members[0]])
-    due = (_OutdatedShard(shard, [m for m in old if not awaits_lower_pod(pods[m], pods)]) for shard, old in batch)
+    due = (
+        replace(entry, members=[member for member in entry.members if not awaits_lower_pod(pods[member], pods)])
+        for entry in batch
+    )
     if replicas := _next_replicas(due):
         return Replace(replicas)
-    candidates = (instance.switchover_candidate(shard.index) for shard, _ in batch if shard.primary is not None)
+    candidates = (_switchover_target(instance, entry) for entry in batch)
     primaries = {
         candidate.shard: candidate.ordinal
         for candidate in candidates
@@ -162,25 +174,42 @@ def _next_step(instance: ObservedInstance, pods: Pods, batch: Sequence[_Outdated
     return Await(f"no replica is eligible for a switchover from {first.primary or 'the primary'}")
 
 
+def _switchover_target(instance: ObservedInstance, entry: _OutdatedShard) -> Member | None:
+    """Return the shard's next primary. If that member is not eligible now, return the best replica that is."""
+    if entry.next_primary is None:
+        return None
+    return instance.switchover_candidate(entry.shard.index, entry.next_primary.ordinal)
+
+
 def _next_replicas(batch: Iterable[_OutdatedShard]) -> tuple[Member, ...]:
-    """Return one outdated replica of each shard that has one, and that has a primary or needs none."""
+    """Return the next outdated replica of each shard. Skip a shard that takes writes and has no known primary."""
     replicas = (
-        next((member for member in members if member != shard.primary), None)
-        for shard, members in batch
-        if shard.primary is not None or shard.takes_no_writes
+        next((member for member in entry.members if member != entry.shard.primary), None)
+        for entry in batch
+        if entry.shard.primary is not None or entry.shard.takes_no_writes
     )
     return tuple(member for member in replicas if member is not None)
 
 
-def _in_rollout_order(instance: ObservedInstance, outdated: Collection[Member]) -> list[_OutdatedShard]:
-    """Return each shard that has `outdated` members, with those members, in the order of replacement.
+def _in_rollout_order(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -> list[_OutdatedShard]:
+    """Return each shard whose running servers include outdated ones, in the order of replacement.
 
-    Partly updated shards go first. Within a shard the highest ordinal goes first, as with the StatefulSet controller.
+    Partly updated shards go first. Within a shard, an extra copy from an earlier template goes first, and then the
+    next primary. The other members follow from the highest ordinal down, as with the StatefulSet controller.
     """
+    next_primaries = choose_next_primaries(instance, pods, options.spread)
+
+    def priority(member: Member) -> tuple[bool, bool, int]:
+        return member in instance.extra_copies, member == next_primaries.get(member.shard), member.ordinal
+
+    outdated = (member for member, pod in pods.items() if pod.needs_replacement and pod.server_running)
     by_shard: dict[int, list[Member]] = {}
-    for member in sorted(outdated, reverse=True):
+    for member in sorted(outdated, key=priority, reverse=True):
         by_shard.setdefault(member.shard, []).append(member)
-    queue = (_OutdatedShard(instance.shards[index], members) for index, members in by_shard.items())
+    queue = (
+        _OutdatedShard(instance.shards[index], members, next_primaries.get(index))
+        for index, members in by_shard.items()
+    )
     return sorted(queue, key=lambda entry: (not _is_partly_updated(instance, entry), entry.shard.index))
 
 
@@ -226,8 +255,8 @@ def _with_rest_of_batch(
     would split the batch, and add a round of waiting.
     """
     skipped = {member.shard for member in unhealthy}
-    # The reconcile plan omits this symptom while it waits for anything else.
-    skipped |= {shard.index for shard, _ in queue if shard.reports_cluster_down}
+    # `unhealthy` can lack such shards: the reconcile plan reports `cluster_state:fail` only if nothing else is wrong.
+    skipped |= {entry.shard.index for entry in queue if entry.shard.reports_cluster_down}
     others = (entry for entry in queue if entry.shard.index not in skipped and _is_partly_updated(instance, entry))
     return (*unhealthy, *_next_replicas(others))[:size]
 
@@ -250,7 +279,6 @@ def _replaceable_unhealthy(
         is_safe = shard.takes_no_writes if shard.primary is None else shard.primary not in unhealthy
         if not is_safe:
             return ()
-    # Replace the highest ordinal first, as for healthy replicas.
     highest_by_shard = {member.shard: member for member in sorted(unhealthy)}
     return tuple(highest_by_shard[index] for index in sorted(highest_by_shard)[:max_shards])
 
@@ -323,7 +351,7 @@ def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str
 
 
 def preview_rollout(
-    instance: ObservedInstance, pods: Pods, parallel_shards: int = 1, *, adds_replica: bool = False
+    instance: ObservedInstance, pods: Pods, options: RolloutOptions, *, adds_replica: bool = False
 ) -> tuple[str, ...]:
     """Return preview lines: the batch size if above 1, one line per outdated shard, and the remaining switchovers.
 
@@ -335,24 +363,27 @@ def preview_rollout(
     if stopped := sorted(member for member, pod in pods.items() if pod.needs_replacement and not pod.server_running):
         lines.append(f"replace Pods that are not running: {', '.join(map(str, stopped))}")
     outdated = {member for member, pod in pods.items() if pod.needs_replacement and pod.server_running}
-    queue = _in_rollout_order(instance, outdated)
-    if instance.spec.replicas and (batch_size := min(parallel_shards, len(queue))) > 1:
+    queue = _in_rollout_order(instance, pods, options)
+    final_primaries = predict_final_primaries(instance, pods, options.spread)
+    if instance.spec.replicas and (batch_size := min(options.parallel_shards, len(queue))) > 1:
         first = "" if _has_updated_pod(pods) else ", after a single Pod has started with the new template"
         lines.append(f"update {batch_size} of {len(queue)} shards at a time{first}")
-    for shard, members in queue:
+    for entry in queue:
+        shard = entry.shard
+        members = entry.members
         scope = f" of shard {shard.index}" if isinstance(instance.spec, Spec) else ""
         if instance.spec.replicas == 0:
             order = _describe_only_member(instance, shard, pods[members[0]], adds_replica=adds_replica)
-        elif pods[members[-1]].volume_change is VolumeChange.ADD:
+        elif pods[min(members)].volume_change is VolumeChange.ADD:
             order = [f"{', then '.join(map(str, sorted(members)))}; a primary switches over first"]
         else:
-            order = _describe_order(instance, shard, members)
+            order = _describe_order(entry, final_primaries.get(shard.index))
         lines.append(f"replace Pods{scope}: {', then '.join(order)}")
     for shard in instance.shards.values():
         primary = shard.primary
-        desired = shard.desired_primary
-        if primary is not None and primary not in outdated and desired is not None and desired != primary.ordinal:
-            lines.append(describe_switchover(primary, Member(shard.index, desired)))
+        final = final_primaries.get(shard.index)
+        if primary is not None and primary not in outdated and final not in (None, primary):
+            lines.append(describe_switchover(primary, final))
     return tuple(lines)
 
 
@@ -378,20 +409,15 @@ def _describe_only_member(
         yield f"{member} (DATA LOSS: only copy of {pluralize(shard.servers[member].keys, 'key')})"
 
 
-def _describe_order(instance: ObservedInstance, shard: ObservedShard, outdated: Sequence[Member]) -> Iterator[str]:
+def _describe_order(entry: _OutdatedShard, final_primary: Member | None) -> Iterator[str]:
     """Yield a shard's steps: the replicas, the switchover, the old primary, and any switch back to it."""
-    primary = shard.primary
-    desired = shard.desired_primary
-    yield from (str(member) for member in outdated if member != primary)
-    if primary is None or primary not in outdated:
+    primary = entry.shard.primary
+    yield from (str(member) for member in entry.members if member != primary)
+    if primary is None or primary not in entry.members:
         return
-    if desired is None or desired == primary.ordinal:
-        yield describe_switchover(primary, instance.switchover_candidate(shard.index))
-    else:
-        # The desired primary may not exist yet. The same update creates and synchronizes it first.
-        yield describe_switchover(primary, Member(shard.index, desired))
+    yield describe_switchover(primary, None if entry.next_primary == primary else entry.next_primary)
     yield str(primary)
-    if desired == primary.ordinal:
+    if final_primary == primary:
         yield f"switch back to {primary}"
 
 

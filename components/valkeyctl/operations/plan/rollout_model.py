@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from valkeyctl.dataplane.cluster.plan import plan
@@ -23,6 +23,9 @@ from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import NodeView, ObservedServer, View
 from valkeyctl.dataplane.wait import POLL_S
 from valkeyctl.kube.pods.state import PodState, VolumeChange
+
+MIN_REDUNDANT_BATCH = 3
+"""The fewest shards that a rollout updates at a time by default, if each keeps a replica throughout."""
 
 
 @dataclass(frozen=True)
@@ -73,26 +76,46 @@ RolloutStep = Finished | Replace | SwitchPrimaries | Await | Refuse
 
 
 @dataclass(frozen=True)
+class SpreadOptions:
+    """The input for spreading a cluster's primaries, besides its Pods.
+
+    Attributes:
+        axes: Those of `spread.primaries`, in order of priority, or () if the spec does not require an even spread.
+        prefer_zero: Whether to prefer ordinal 0 among equally good spreads.
+        zones: The zone of each Kubernetes node, for Pods without a zone label.
+    """
+
+    axes: tuple[str, ...] = ()
+    prefer_zero: bool = False
+    zones: Mapping[str, str] = field(default_factory=dict[str, str])
+
+
+@dataclass(frozen=True)
 class RolloutOptions:
     """The options of a rollout. `version` is the desired (major, minor) version, or None if it is unknown."""
 
     parallel_shards: int = 1
     version: tuple[int, int] | None = None
+    spread: SpreadOptions = field(default_factory=SpreadOptions)
 
 
-def default_parallel_shards(shards: int) -> int:
-    """Return how many shards a rollout updates at a time by default: a quarter, rounded down, and at least one."""
-    return max(1, shards // 4)
+def default_parallel_shards(shards: int, replicas: int) -> int:
+    """Return how many shards without extra copies a rollout updates at a time by default (ADR 17).
+
+    That is a quarter of the shards, rounded down, and at least one. With two or more `replicas`, it is at least three.
+    """
+    keeps_a_replica = replicas > 1
+    return max(shards // 4, MIN_REDUNDANT_BATCH if keeps_a_replica else 1)
 
 
 Pods = Mapping[Member, PodState]
 
 
 def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
-    """Return the Pods by member. A `revision` evaluates them against a template not yet applied.
+    """Return the Pods by member.
 
-    If the workload still has another template, the Pod's own revision is compared. It can already match, for example
-    when a partial rollout is reverted.
+    A preview passes the `revision` of a template that Pulumi has not applied yet. Each Pod is then outdated unless it
+    has that revision. A Pod can have it already, for example when a partial rollout is reverted.
     """
     pending = [pod for pod in pods if pod.exists and revision not in ("", pod.template_revision)]
     return {pod.member: pod for pod in (*pods, *(replace(pod, outdated=pod.revision != revision) for pod in pending))}
@@ -105,7 +128,10 @@ def awaits_lower_pod(pod: PodState, pods: Pods) -> bool:
 
 
 def is_replaceable(pod: PodState, pods: Pods) -> bool:
-    """Return whether the Pod is outdated, a new one would be less so, and its replacement has not started."""
+    """Return whether replacing the Pod now would give it the latest template or the right volume.
+
+    That is false if the Pod is already terminating or gone.
+    """
     would_help = pod.outdated or (pod.volume_change is not None and not awaits_lower_pod(pod, pods))
     return would_help and pod.exists and not pod.terminating
 
@@ -146,12 +172,14 @@ class ObservedInstance(Protocol):
 
     Attributes:
         shards: The shards by index.
+        extra_copies: The members that leave after the rollout, and that a switchover therefore never promotes.
         accepts_data_loss: The only copy of a shard's data may be discarded.
         has_lost_slots: The owner of some slots is missing.
     """
 
     spec: Spec | ReplicationSpec
     shards: Mapping[int, ObservedShard]
+    extra_copies: Collection[Member]
     accepts_data_loss: bool
     has_lost_slots: bool
 
@@ -159,12 +187,12 @@ class ObservedInstance(Protocol):
         """Return what reconciliation still has to do, ignoring the desired primaries."""
         ...
 
-    def switchover_candidate(self, shard: int) -> Member | None:
-        """Return the replica to promote now, preferring the desired primary, or None if no replica is eligible."""
+    def switchover_candidate(self, shard: int, preferred: int | None = None) -> Member | None:
+        """Return the replica to promote now, if possible that with the `preferred` ordinal, or None if none can be."""
         ...
 
     def replica_copy(self, member: Member) -> Copy:
-        """Return the copy of a reachable member other than its shard's primary, which must be known."""
+        """Return the state of a replica's data. The replica must be reachable, and its shard must have a primary."""
         ...
 
 
@@ -184,10 +212,10 @@ def copy_flaw(instance: ObservedInstance, pods: Pods, member: Member) -> Flaw | 
 
 
 class ObservedCluster:
-    """The `ObservedInstance` of a cluster. The `extra` copies are no targets of a switchover."""
+    """The `ObservedInstance` of a cluster."""
 
-    def __init__(self, spec: Spec, view: View, extra: Collection[Member] = ()) -> None:
-        self._extra = extra
+    def __init__(self, spec: Spec, view: View, extra_copies: Collection[Member] = ()) -> None:
+        self.extra_copies = extra_copies
         self._state = ClusterState(
             replace(defer_migration_until_upgraded(spec, view, outdated=True), primaries={}), view
         )
@@ -211,19 +239,18 @@ class ObservedCluster:
         """Return the members that the cluster's reconcile plan affects."""
         return _pending_work(plan(self._state.spec, self._state.view), self.spec.members, self._affected_members)
 
-    def switchover_candidate(self, shard: int) -> Member | None:
+    def switchover_candidate(self, shard: int, preferred: int | None = None) -> Member | None:
         """Return the best replica for which `CLUSTER FAILOVER` can succeed now."""
         primary = self._primaries[shard]
-        desired = self.shards[shard].desired_primary
         eligible = [
             node
             for node in self._shards[shard].nodes
-            if node.member not in self._extra
+            if node.member not in self.extra_copies
             if node is not primary and can_switch_over(self._state, self._shards, primary, node)
         ]
         best = switchover_target(
             eligible,
-            lambda node: Candidate(node.member, node.offset, requested=node.member.ordinal == desired),
+            lambda node: Candidate(node.member, node.offset, requested=node.member.ordinal == preferred),
             primary_offset=primary.offset,
         )
         return best.member if best else None
@@ -239,13 +266,10 @@ class ObservedCluster:
 
 
 class ObservedGroup:
-    """The `ObservedInstance` of a replication group. `spec.primary` only selects the preferred switchover target.
+    """The `ObservedInstance` of a replication group. `spec.primary` only selects the preferred switchover target."""
 
-    The `extra` copies are no targets.
-    """
-
-    def __init__(self, spec: ReplicationSpec, view: ReplicationView, extra: Collection[Member] = ()) -> None:
-        self._targets = [member for member in view.nodes if member not in extra]
+    def __init__(self, spec: ReplicationSpec, view: ReplicationView, extra_copies: Collection[Member] = ()) -> None:
+        self.extra_copies = extra_copies
         self._state = ReplicationState(replace(spec, primary=None), view)
         self._primary = None if spec.has_source else decide_primary(self._state).primary
         primary = self._primary.member if self._primary else None
@@ -261,12 +285,12 @@ class ObservedGroup:
         planned = plan_group(self._state.spec, self._state.view)
         return _pending_work(planned, self.spec.members, lambda step: (step.member,))
 
-    def switchover_candidate(self, shard: int) -> Member | None:
+    def switchover_candidate(self, shard: int, preferred: int | None = None) -> Member | None:
         """Return the best replica that is in sync and can write to its disk."""
         if self._primary is None:
             return None
-        desired = self.shards[shard].desired_primary
-        return group_switchover_candidate(self._state, self._primary, desired, among=self._targets)
+        targets = self.shards[shard].servers.keys() - self.extra_copies
+        return group_switchover_candidate(self._state, self._primary, preferred, among=targets)
 
     def replica_copy(self, member: Member) -> Copy:
         """Return the copy that a server has of the primary's data."""

@@ -56,6 +56,7 @@ from valkeyctl.operations.plan.rollout_model import (
     ObservedCluster,
     Pods,
     RolloutOptions,
+    SpreadOptions,
     default_parallel_shards,
     rollout_pods,
 )
@@ -81,14 +82,15 @@ from valkeyctl.operations.steps.updater import (
 class ClusterTopology(Topology):
     """The `Topology` of a Valkey cluster."""
 
-    @property
-    def rollout_options(self) -> RolloutOptions:
-        """The options of a rollout to the desired state."""
+    def rollout_options(self, status: InstanceStatus | None) -> RolloutOptions:
+        """Return the options of a rollout to the desired state. `status` has the zones of the Kubernetes nodes."""
         desired = self.desired
         # With an extra copy, no shard loses redundancy.
-        default = desired.shards if desired.has_extra_copy else default_parallel_shards(desired.shards)
-        parallel_shards = desired.parallel_shards or default
-        return RolloutOptions(parallel_shards, minor_version_tuple(desired.version))
+        default = (
+            desired.shards if desired.has_extra_copy else default_parallel_shards(desired.shards, desired.replicas)
+        )
+        spread = SpreadOptions(desired.spread_primaries, desired.prefer_ordinal_zero, status.zones if status else {})
+        return RolloutOptions(desired.parallel_shards or default, minor_version_tuple(desired.version), spread)
 
     def connect(self, api: Api, *, formed: bool, watched: MemberDiscovery | None = None) -> ClusterSession:
         """Open a session whose spec includes the shards that are being removed. Raises a KubeError."""
@@ -117,7 +119,7 @@ class ClusterTopology(Topology):
             **({"layout": describe_layout(health.layout)} if any(health.layout) else {}),
         }
 
-    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:  # noqa: ARG002
+    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
         """Compare the cluster with the desired state, and estimate the slot migration."""
         current = self.with_shape(Shape(pods.state.surge))
         session = current.connect(kube_client(self.desired.ref), formed=query.formed)
@@ -126,7 +128,10 @@ class ClusterTopology(Topology):
         pending = _pending_migration(session, view, pods.after_resize)
         update = plan_update(self.desired, replace(pods.state, migration=pending))
         outdated = any(pod.needs_replacement for pod in pods.after_resize.values())
-        spec = with_placed_primaries(session, view, pods.live, is_update=query.spec_changed and not outdated)
+        spec = session.spec
+        if not outdated:  # Otherwise the primaries move in the rollout, whose preview covers their placement.
+            spec = with_placed_primaries(session, view, pods.live, is_update=query.spec_changed)
+        parallel_shards = self.with_shape(Shape(update.surge.total)).rollout_options(status).parallel_shards
         planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
         drained: list[Object] = []
         if isinstance(planned, Done) and spec.leaving:
@@ -150,7 +155,7 @@ class ClusterTopology(Topology):
             rollout=preview_rollout(
                 ObservedCluster(spec, view, current.desired.extra_members),
                 pods.after_resize,
-                self.with_shape(Shape(update.surge.total)).rollout_options.parallel_shards,
+                replace(self.rollout_options(status), parallel_shards=parallel_shards),
                 adds_replica=update.surge.total > 0,
             ),
             data_loss=data_loss,
@@ -271,7 +276,7 @@ class ClusterUpdater(Updater[Spec]):
         super().__init__(topology.connect(context.api, formed=context.formed, watched=context.discovery), context)
         session = self.session
         self._topology = topology
-        self._rollout = ClusterRollout(session, topology.rollout_options, self._pods, self)
+        self._rollout = ClusterRollout(session, topology.rollout_options(context.previous), self._pods, self)
         self._capacity = CapacityCheck(session.dialer, {}, context.engine)
         self._pods_lack_capacity = False
         self._last_view: View | None = None

@@ -113,7 +113,7 @@ class ReplicationTopology(Topology):
         update = plan_update(self.desired, pods.state)
         final_spec = replace(observed.spec, primary=current.final_primary(observed, status))
         group = ObservedGroup(final_spec, observed.view, current.desired.extra_members)
-        rollout = preview_rollout(group, pods.after_resize, adds_replica=update.surge.total > 0)
+        rollout = preview_rollout(group, pods.after_resize, RolloutOptions(), adds_replica=update.surge.total > 0)
         todo = (
             *lines_of(observed.plan),
             *lines_of(observed.sentinel_plan),
