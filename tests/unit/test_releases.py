@@ -17,8 +17,6 @@ from valkeyctl.kube.records.compatibility import RELEASE, UPGRADES_FROM, is_newe
 RECORDED = {file.stem: json.loads(file.read_text()) for file in sorted(FOLDER.glob("*.json"))}
 #: The values of these keys differ between writers. The reader has verified the recorded signature.
 WRITER_KEYS = ("release", "valkeyctl-signature")
-#: Names whose feature is gone. An object that still has one is not affected by it.
-RETIRED = {"valkeyctl/move"}
 
 
 def leaves(value: Any, path: str = "") -> Iterator[str]:
@@ -46,7 +44,7 @@ def test_stack_configs_are_valid_and_no_name_is_gone(version: str) -> None:
         assert names, topic
         # The schema lists only the pinned releases of Valkey, as completions. The earlier ones must stay valid.
         valid = {name for name in names if not version_problem(name.partition("valkey:instances.version=")[2])}
-        assert set(names) - set(current[topic]) - valid - RETIRED == set(), topic
+        assert set(names) - set(current[topic]) - valid == set(), topic
 
 
 def test_backup_from_before_the_first_release_is_read() -> None:

@@ -77,7 +77,7 @@ class MemoryBudget:
 
     @classmethod
     def crowded(cls, limit: int) -> MemoryBudget:
-        """Return the budget with the most data that a limit holds safely. It was the default up to release 0.4."""
+        """Return the budget with the most data that a limit holds safely."""
         return cls(limit, limit * CROWDED_PERCENT // 100 + _extra_backlog(limit))
 
     @property

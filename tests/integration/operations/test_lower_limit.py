@@ -17,7 +17,6 @@ from tests.unit.operations.changes import change
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.operations.check.memory import check_lower_memory
 from valkeyctl.operations.steps.progress import UpdateFailedError
 
@@ -76,7 +75,7 @@ def test_data_that_cannot_shrink_is_refused_and_keeps_its_pods(env: RolloutEnv) 
     assert env.fleet.execute(Member(0, 0), "DBSIZE") == 3000
 
 
-def test_only_the_upgrade_may_not_evict_keys(env: RolloutEnv) -> None:
+def test_preview_warns_that_a_lower_maxmemory_evicts_keys(env: RolloutEnv) -> None:
     templates = json.dumps([("sessions-s0", "", with_memory_limit({}, spec=64 * MIB, actual="64Mi"))])
     former, default = MemoryBudget.crowded(64 * MIB).maxmemory, MemoryBudget(64 * MIB).maxmemory
 
@@ -84,20 +83,13 @@ def test_only_the_upgrade_may_not_evict_keys(env: RolloutEnv) -> None:
         settings = {"maxmemory": str(maxmemory), "maxmemory-policy": "allkeys-lru"}
         return {**env.inputs(), "pod_templates": templates, "settings": settings}
 
-    def preview(release: str, maxmemory: int) -> str:
+    def preview(maxmemory: int) -> str:
         update = change(inputs(former), inputs(maxmemory), engine := Mock())
-        state = DesiredState(instance="sessions", owner=update.new.owner, replicas=1, release=release)
-        write_desired_state(update.new.api, update.new.namespace, state)
         check_lower_memory(update)
         return str(engine.log_planned.call_args or "")
 
-    with pytest.raises(ChangeRefusedError, match=f"`maxmemory: {former}`"):
-        preview("0.4.0", default)
-    assert preview("0.4.0", former) == ""
-    assert "will evict" in preview("0.4.0", default - MIB)
-    assert "will evict" in preview("0.5.0", default)
-    env.fleet.execute(Member(0, 0), "FLUSHALL", "SYNC")
-    assert f"`maxmemory: {former}`" in preview("0.4.0", default)
+    assert preview(former) == ""
+    assert "will evict" in preview(default)
 
 
 def test_limit_that_admission_lowered_in_the_template_is_prepared_only_once(env: RolloutEnv, fake: FakeApi) -> None:

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, fit_to_limit
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.check.memory import Measurement, MemorySpec, evaluate, refuse_lower_default
+from valkeyctl.operations.check.memory import MemorySpec, evaluate
 from valkeyctl.operations.observe.limits import PodLimits, limits_of, settings_by_shard
 from valkeyctl.operations.steps.memory.stall import WriteLoad, describe_stall
 
@@ -70,28 +70,6 @@ def test_full_server_may_keep_its_maxmemory() -> None:
     full = replace(SERVER, used=SERVER.limit + MB)
     assert preview(MemorySpec(256 * MIB, SERVER.limit), full) == ""
     assert preview(MemorySpec(256 * MIB, SERVER.limit), full, 512 * MIB) == ""
-
-
-FORMER, DEFAULT = MemorySpec(256 * MIB, SERVER.limit), MemorySpec(256 * MIB, 128 * MIB, "allkeys-lru")
-
-
-@pytest.mark.parametrize(
-    ("old", "measured"),
-    [
-        (FORMER, Measurement(1, {MEMBER: SERVER})),
-        (FORMER, Measurement(1, {MEMBER: replace(SERVER, used=125 * MIB)})),
-        (FORMER, Measurement(problem="the instance is paused")),
-        (MemorySpec(None, None), Measurement(1, {MEMBER: SERVER})),
-    ],
-    ids=["too much data", "no room for buffers", "not measured", "adopted"],
-)
-def test_upgrade_that_could_evict_is_refused_with_the_line_to_add(old: MemorySpec, measured: Measurement) -> None:
-    with pytest.raises(ChangeRefusedError, match=r"`maxmemory: 187904819`.* 384Mi"):
-        refuse_lower_default(old, DEFAULT, measured)
-
-
-def test_upgrade_of_an_instance_with_room_takes_the_new_default() -> None:
-    refuse_lower_default(FORMER, DEFAULT, Measurement(1, {MEMBER: replace(SERVER, used=100 * MIB)}))
 
 
 SETTINGS = MemoryBudget(256 * MIB).directives()

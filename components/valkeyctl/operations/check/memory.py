@@ -19,21 +19,12 @@ from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.observe.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.observe.live_instance import find_instance
-from valkeyctl.operations.observe.release import read_release
 from valkeyctl.operations.observe.servers import read_servers
 
 _NOT_CHECKED = "lower the memory without checking that the data fits: "
-_LOWER_DEFAULT = (
-    "lower `maxmemory` to the new default, which holds the current data. If the data can grow, as in a queue, add "
-    "`maxmemory: {}` to `config`"
-)
-_LOWER_DEFAULT_SINCE = "0.5"
-_UPGRADE_SHARE = 0.9
-"""The share of the lower default that a server may use. The rest is for client buffers, and writes in the upgrade."""
 
 
 @dataclass(frozen=True)
@@ -69,7 +60,6 @@ def check_lower_memory(change: Change) -> None:
     """Check the data against a lower limit or `maxmemory`. Read-only.
 
     Warns if keys will be evicted or the data cannot be measured. Raises ChangeRefusedError if the data does not fit.
-    Where only the upgrade lowers `maxmemory`, both warnings are refusals, because the user has not asked for that.
     """
     if change.is_new and not change.running:
         return
@@ -78,10 +68,6 @@ def check_lower_memory(change: Change) -> None:
     if not is_lower(new.limit, old.limit) and not is_lower(new.maxmemory, old.maxmemory):
         return
     measured = _measure(change)
-    if _upgrade_lowers_default(change, old, new):
-        refuse_lower_default(old, new, measured)
-        if old.maxmemory:
-            change.engine.log_planned(_LOWER_DEFAULT.format(old.maxmemory), warn=True)
     adds_shards = change.new.shards > measured.shards
     if line := evaluate(new, measured.servers, measured.limits, adds_shards=adds_shards):
         change.engine.log_planned(line, warn=True)
@@ -107,35 +93,6 @@ def _measure(change: Change) -> Measurement:
     silent = [f"s{shard}" for shard in range(live.spec.shards) if shard not in measured]
     problem = f"no server of {', '.join(silent)} responds" if silent else ""
     return Measurement(live.spec.shards, dict(measured.values()), limits, problem)
-
-
-def _upgrade_lowers_default(change: Change, old: MemorySpec, new: MemorySpec) -> bool:
-    has_default = new.limit is not None and new.maxmemory == MemoryBudget(new.limit).maxmemory
-    lowers_limit = not change.is_new and is_lower(new.limit, old.limit)
-    if not has_default or lowers_limit:
-        return False
-    release = read_release(change.new.api, change.new)
-    return bool(release) and is_newer(_LOWER_DEFAULT_SINCE, release)
-
-
-def refuse_lower_default(old: MemorySpec, new: MemorySpec, measured: Measurement) -> None:
-    """Raise ChangeRefusedError, with the line that keeps `maxmemory`, unless all data is known to fit. Pure."""
-    current = old.maxmemory or max((memory.limit for memory in measured.servers.values()), default=0)
-    if not new.maxmemory or current <= new.maxmemory:
-        return
-    used = max((memory.used for memory in measured.servers.values()), default=0)
-    if used > _UPGRADE_SHARE * new.maxmemory:
-        risk = f"a server uses {used // MIB} MiB"
-    elif measured.problem:
-        risk = f"the data cannot be measured: {measured.problem}"
-    else:
-        return
-    raise ChangeRefusedError(
-        "the upgrade could evict keys or reject writes; nothing was changed",
-        cause=f"the default `maxmemory` falls from {current // MIB} MiB to {new.maxmemory // MIB} MiB, and {risk}",
-        remedy=f"To keep the current value, add `maxmemory: {current}` to the instance's `config`. With many writes, "
-        f"set `resources.limits.memory` to {format_limit(limit_for(current))} instead, which leaves room for forks.",
-    )
 
 
 def _memory_spec(inputs: PreflightInputs) -> MemorySpec:
