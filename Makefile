@@ -68,3 +68,5 @@ constraints: venv  ## resolve the dependencies into constraints.txt and requirem
 	  --no-header --extra dev --extra policy pyproject.toml --output-file constraints.txt
 	.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-annotate \
 	  --no-header --extra policy --constraint constraints.txt pyproject.toml --output-file requirements.txt
+	.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-annotate \
+	  --no-header dev/tools/audit/requirements.in --output-file dev/tools/audit/requirements.txt
