@@ -5,6 +5,7 @@ The steps share one `failover` instance and run in order. A webhook rewrites the
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -49,10 +50,36 @@ def as_agent(group: ReplicationGroup, *arguments: str) -> None:
     group.kube.kubectl(group.namespace, *arguments, f"--as=system:serviceaccount:{group.namespace}:{INSTANCE}-agent")
 
 
+def redirect_neighbor(group: ReplicationGroup, folder: Path) -> None:
+    """Dry-run a spare EndpointSlice that gives the agent's Pod the DNS name of another instance's member."""
+    endpoint = {
+        "addresses": [group.pods()[group.pod(0)]["status"]["podIP"]],
+        "hostname": "neighbor-s0-0",
+        "targetRef": {"kind": "Pod", "name": group.pod(0), "namespace": group.namespace},
+    }
+    own = group.kube.get("endpointslices", group.namespace, group.rw) or {}
+    labels = {**own["metadata"]["labels"], "kubernetes.io/service-name": "neighbor-headless"}
+    forged = {**own, "metadata": {"name": f"{group.ro}-3", "labels": labels}, "endpoints": [endpoint]}
+    manifest = folder / "slice.json"
+    manifest.write_text(json.dumps(forged))
+    as_agent(group, "apply", "--server-side", "--dry-run=server", "--validate=false", "-f", str(manifest))
+
+
+def join_deployment(group: ReplicationGroup) -> None:
+    """Dry-run a patch after which a ReplicaSet would adopt the agent's Pod, and have one Pod too many."""
+    patch = {"metadata": {"labels": {"app": "shop", "pod-template-hash": "5d8f7c"}, "ownerReferences": None}}
+    as_agent(group, "patch", "pod", group.pod(0), "--dry-run=server", "--type=merge", "-p", json.dumps(patch))
+
+
 def test_image_rewritten_at_admission_is_not_drift(group: ReplicationGroup) -> None:
     assert group.pods()[group.pod(0)]["spec"]["containers"][0]["image"].startswith("docker.io/")
     assert not any("replaced Pod" in result.output for result in group.stack.results)
     group.stack.run("preview", "--expect-no-changes")
+
+
+def test_rbac_alone_allows_attacks_on_neighbors(group: ReplicationGroup, tmp_path: Path) -> None:
+    redirect_neighbor(group, tmp_path)
+    join_deployment(group)
 
 
 def test_admission_policy_denies_other_writes(deployment: Deployment[Any], group: ReplicationGroup) -> None:
@@ -66,6 +93,7 @@ def test_admission_policy_denies_other_writes(deployment: Deployment[Any], group
         (pod, {"metadata": {"labels": {"app": "other"}}}, "only the label"),
         (pod, {"metadata": {"labels": {"valkeyctl/shard": None}}}, "only the label"),
         (pod, {"metadata": {"annotations": {"valkeyctl/revision": "0"}}}, "only the annotation"),
+        (pod, {"metadata": {"ownerReferences": None}}, "the owners"),
         (pod, {"metadata": {"finalizers": ["example.com/stuck"]}}, "finalizers"),
         (rw, {"metadata": {"labels": {"kubernetes.io/service-name": "app"}}}, "metadata of an EndpointSlice"),
         (rw, {"metadata": {"annotations": {"valkeyctl/owner": "other"}}}, "metadata of an EndpointSlice"),
@@ -93,6 +121,13 @@ def test_admission_policy_denies_other_writes(deployment: Deployment[Any], group
         labels = {"valkeyctl/role": value, "valkeyctl/evictable": value}
         metadata = {"labels": labels, "annotations": {"valkeyctl/still-serving": value}}
         assert denial(pod, {"metadata": metadata}) is None
+
+
+def test_admission_policy_denies_attacks_on_neighbors(group: ReplicationGroup, tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match="only for its own Services"):
+        redirect_neighbor(group, tmp_path)
+    with pytest.raises(AssertionError, match="may change only the labels"):
+        join_deployment(group)
 
 
 def test_agents_work_under_admission_policy(deployment: Deployment[Any], group: ReplicationGroup) -> None:

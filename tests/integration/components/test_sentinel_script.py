@@ -161,6 +161,9 @@ def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
         for forbidden in (
             ("SENTINEL", "REMOVE", "other"),
             ("SENTINEL", "FAILOVER", "other"),
+            ("SENTINEL", "MONITOR", "forged", "127.0.0.1", "2", "1"),
+            ("SENTINEL", "SET", "other", "quorum", "9"),
+            ("PUBLISH", "__sentinel__:hello", "forged"),
             ("SENTINEL", "CONFIG", "GET", "*"),
             ("ACL", "LIST"),
             ("SHUTDOWN",),
