@@ -79,7 +79,6 @@ class DiskSwitchover:
 
     def _switch_over(self, state: ServerState) -> bool:
         """Try to switch over, and return whether the local server has become a replica."""
-        # A query sends the agent's password, and any client that may run PSYNC can be listed as a replica.
         members = self._surviving_members({replica.at for replica in state.online_replicas})
         targets = {one.at for one in state.online_replicas if one.at in members and self._can_serve(one, state)}
         if not targets:

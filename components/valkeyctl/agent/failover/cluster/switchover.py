@@ -7,6 +7,7 @@ from contextlib import closing
 
 from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover, SwitchoverRequest
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink
+from valkeyctl.agent.server.state import NodeLine
 from valkeyctl.dataplane.cluster.switchover import switch_over
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
@@ -36,8 +37,26 @@ class ClusterShutdown(ShutdownSwitchover):
     _POLL_S = 0.05
 
     def connect_to_replica(self, address: Address) -> ServerConnection:
-        """Return an authenticated connection to a replica that the local server lists. Raises OSError."""
+        """Return an authenticated connection to a replica that the local server lists.
+
+        Raises OSError if the connection fails, or if the replica is not a node of this cluster. The server lists any
+        client that may run `PSYNC`, and such a client must not receive the agent's password.
+        """
+        if address.host not in self._node_addresses():
+            raise ConnectionError(f"{address} is not a node of this cluster")
         return self._local.connect_to(address.host, address.port)
+
+    def _node_addresses(self) -> set[str]:
+        """Return the IP addresses in `CLUSTER NODES` and in `nodes.conf`.
+
+        Both are needed. With external access, only the file has the Pods' addresses. On a full disk, it is outdated.
+        """
+        tables = b"\n".join((self._monitor.state.nodes, self._local.files.node_table()))
+        addresses: set[str] = set()
+        for line in tables.decode(errors="replace").splitlines():
+            ip_and_port = NodeLine.parse(line).address.partition("@")[0]
+            addresses.add(ip_and_port.rpartition(":")[0])
+        return addresses
 
     def prepare_exit(self) -> None:
         """Do nothing, because no fence can interrupt the shutdown of a cluster node."""
