@@ -172,9 +172,11 @@ class ClientRouter(Routing):
         self._manual = not mode.is_automatic
         """In manual mode, a primary counts as confirmed only if the EndpointSlices name it as the last one."""
         self._routed_replicas: tuple[Member, ...] | None = None
-        """The in-sync replicas at the last write, or None unless this Pod is the confirmed, selected primary."""
+        """The in-sync replicas at the last write, or None unless this Pod is the primary and `-rw` selects it."""
         self._last_observed: tuple[str, float] | None = None
         """The version of the EndpointSlices, and the monotonic time at which it was first read."""
+        self._is_selected = False
+        """Whether `-rw` selected this Pod at the last read."""
         self._due_at = float("-inf")
         self._copy_routed: tuple[list[Member], float] | None = None
         """The replicas at the last check by the designated replica, and the monotonic time of the next check."""
@@ -226,9 +228,10 @@ class ClientRouter(Routing):
             self._labels.update(Role.REPLICA, now)
             return
         self._copy_routed = None
-        if not self._manual and self._mode.primary != self._local.environment.member:
+        if not self._is_responsible():
             if self._routed_replicas is not None:
                 self._routed_replicas = None
+                self._last_observed = None  # The last read may predate this agent's own write of `-rw`.
                 self._due_at = float("-inf")
             if self._last_observed is None and now >= self._due_at:
                 self._read_slices()  # Read first, so that a later decision needs no second query.
@@ -239,16 +242,28 @@ class ClientRouter(Routing):
         if self._routed_replicas is not None:
             self._key_presence.update(live, now)
 
+    def _is_responsible(self) -> bool:
+        """Return whether this agent maintains the EndpointSlices, given that its server has the primary role.
+
+        The failover mode may know no primary, for example while most Sentinels are unreachable. The server that `-rw`
+        selects still serves the clients then, so its agent must keep removing lost replicas from `-ro`.
+        """
+        if self._manual:
+            return True
+        primary = self._mode.primary
+        if primary is None:
+            return self._is_selected
+        return primary == self._local.environment.member
+
     def _route_here(self, replicas: tuple[Member, ...], now: float) -> None:
         """Update the EndpointSlices and the labels, provided that the local server is still the primary."""
         env = self._local.environment
         slices, since = self._read_slices()
-        is_selected = slices.points_to(env.pod)
         if self._manual:
             may_route = slices.last_primary == env.pod
             retry_s = RETRY_S
         else:
-            may_route = is_selected or self._is_confirmed(since)
+            may_route = self._is_selected or self._is_confirmed(since)
             retry_s = 0.0
         if not may_route:
             self._routed_replicas = None
@@ -261,7 +276,7 @@ class ClientRouter(Routing):
         self._labels.update(Role.PRIMARY, now)
         # Check a new slice soon: the garbage collector may just be deleting it because of its previous owner.
         self._routed_replicas = replicas
-        self._due_at = now + (ENDPOINTS_CHECK_S if is_selected else RETRY_S)
+        self._due_at = now + (ENDPOINTS_CHECK_S if self._is_selected else RETRY_S)
 
     def _route_to_copy(self, live: ServerState, now: float) -> None:
         """Route reads to the designated replica, which takes the place of the primary, and to its replicas."""
@@ -269,7 +284,8 @@ class ClientRouter(Routing):
             self._copy_routed = None
             self.problems = ()
             return
-        members = (self._group.desired.member_at(replica.at.host) for replica in live.online_replicas)
+        responsive = (replica for replica in live.online_replicas if (replica.lag_s or 0) < MAX_REPLICA_LAG_S)
+        members = (self._group.desired.member_at(replica.at.host) for replica in responsive)
         replicas = sorted(filter(None, members))
         env = self._local.environment
         if self._copy_routed is not None and self._copy_routed[0] == replicas and now < self._copy_routed[1]:
@@ -307,6 +323,7 @@ class ClientRouter(Routing):
         except ApiNotFoundError:
             self.problems = ("the EndpointSlices of the Services are missing",)
             raise
+        self._is_selected = slices.points_to(env.pod)
         not_selected = self._manual and self._copy_routed is None and slices.last_primary != env.pod
         self.problems = (
             ("this server is a primary, but the primary Service does not select it",) if not_selected else ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, cast
 from unittest.mock import MagicMock, Mock, patch
 
@@ -273,3 +273,44 @@ def test_lagging_replica_is_removed_from_read_only_service(harness: Harness) -> 
     assert harness.ro() == (endpoint(OTHER).pod,)
     router.update(polled("master", OTHER, lag_s=int(MAX_REPLICA_LAG_S)), 1.0)
     assert harness.ro() == (endpoint(ME).pod,)
+
+
+@pytest.mark.parametrize("agent", ["running", "restarted", "just promoted"])
+def test_reads_fall_back_to_a_primary_that_has_lost_most_sentinels(harness: Harness, agent: str) -> None:
+    """On two Kubernetes nodes, the replica and two Sentinels are lost together."""
+    if agent == "just promoted":
+        harness.route_to(OTHER)
+    mode = harness.sentinel_mode()
+    router = harness.router(mode)
+    router.update(polled("master", OTHER), 0.0)
+    assert harness.ro() == (endpoint(OTHER).pod,)
+
+    mode.sentinels.quorum = quorum_from(reply(ENV.host), size=3)
+    if agent == "restarted":
+        router = harness.router(mode)
+    for now in (1.0, 2.0):
+        router.update(polled("master", OTHER, lag_s=int(MAX_REPLICA_LAG_S)), now)
+    assert harness.ro() == (endpoint(ME).pod,)
+
+
+def test_primary_without_sentinels_leaves_the_services_to_its_successor(harness: Harness) -> None:
+    mode = harness.sentinel_mode()
+    router = harness.router(mode)
+    router.update(polled("master", OTHER), 0.0)
+
+    mode.sentinels.quorum = quorum_from(reply(ENV.host), size=3)
+    harness.route_to(OTHER)
+    for now in (1.0, 2.0, 2 * ENDPOINTS_CHECK_S):
+        router.update(polled("master"), now)
+    assert harness.rw() == harness.ro() == (endpoint(OTHER).pod,)
+
+
+def test_standby_removes_a_silent_replica_from_read_only_service(harness: Harness) -> None:
+    group = Mock(desired=Mock(has_source=True, member_at=ENV.member_of))
+    router = ClientRouter(harness.local, group, cast("FailoverMode", FakeLeaseMode()))
+    for lag_s, reader in ((1, OTHER), (int(MAX_REPLICA_LAG_S), ME)):
+        state = polled("slave", OTHER, lag_s=lag_s)
+        through_relay = replace(state, info=state.info + b"master_host:127.0.0.1\r\n")
+        with patch("valkeyctl.agent.reconcile.routing.read_desired_state"):
+            router.update(through_relay, lag_s)
+        assert harness.ro() == (endpoint(reader).pod,)
