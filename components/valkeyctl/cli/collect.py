@@ -31,7 +31,7 @@ from valkeyctl.cli.memory import (
     memory_conditions,
     read_pod_warnings,
 )
-from valkeyctl.cli.placement import eviction_commands, with_remedy
+from valkeyctl.cli.placement import eviction_commands, partition_advice, with_remedy
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
@@ -391,6 +391,7 @@ def _current(
         sentinels=observation.sentinels,
         advice=(
             *hints,
+            *observation.advice,
             *overload_advice(recorded.namespace, observation.outcomes.values()),
             *log_hints(pods, observation.outcomes),
         ),
@@ -488,6 +489,7 @@ class _Observation:
     todo: Sequence[PlanLine]
     members: Sequence[MemberOverview] = ()
     sentinels: Sequence[SentinelOverview] = ()
+    advice: Sequence[str] = ()
 
 
 def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _Observation:
@@ -528,13 +530,14 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
         namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced
     )
     access = None if watch is None else sentinel_access_of(watch, members, api, transport, credentials)
+    uses_lease = desired.automatic_failover_s is not None
     observed = observe_replication_group(
         spec,
         discovery,
         dialer,
         timeout_s=STATUS_TIMEOUT_S,
         sentinel_access=access,
-        uses_lease=desired.automatic_failover_s is not None,
+        uses_lease=uses_lease,
         recorded=recorded_primary(status),
     )
     pods, zones = _with_nodes(discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(access)])
@@ -546,6 +549,7 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
         (*lines_of(observed.plan), *lines_of(observed.sentinel_plan)),
         replication_rows(observed, pods, zones),
         sentinel_rows(observed, pods, zones),
+        partition_advice(observed.view, pods) if uses_lease else (),
     )
 
 

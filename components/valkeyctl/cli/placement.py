@@ -1,4 +1,4 @@
-"""The remedy that `valkeyctl status` prints for an instance that is not fault tolerant (ADR 17). Pure."""
+"""The advice of `valkeyctl status` that depends on where the Pods run (ADR 15 and ADR 17). Pure."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
+from valkeyctl.dataplane.copies import MAX_SILENCE_S
 from valkeyctl.dataplane.placement.moves import MovePlanner
 from valkeyctl.dataplane.placement.tolerance import RUNBOOK, Placement, Risk
+from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import DesiredState
+
+PARTITION_GUIDE = "docs/troubleshooting.md#pod-network-partitions-in-the-replica-topology"
 
 
 def eviction_commands(
@@ -53,3 +57,24 @@ def with_remedy(condition: Condition, evictions: Sequence[str]) -> Condition:
     else:
         remedy = f"See {RUNBOOK}"
     return replace(condition, message=f"{condition.message}. {remedy}")
+
+
+def partition_advice(view: ReplicationView, pods: Sequence[PodState]) -> list[str]:
+    """Explain why Lease failover keeps a primary that has lost contact with its running replicas, or return [].
+
+    That is the case if those replicas share one Kubernetes node, because that node may be the one that is cut off.
+    """
+    if len(view.primaries) != 1:
+        return []
+    primary = view.primaries[0]
+    listed = [replica for replica in primary.replicas if view.member_at(replica.at) is not None]
+    has_contact = any(not replica.online or (replica.lag_s or 0) < MAX_SILENCE_S for replica in listed)
+    replicas = {member for member, server in view.nodes.items() if server.was_linked}
+    nodes = {pod.node for pod in pods if pod.member in replicas}
+    if has_contact or len(nodes) != 1:
+        return []
+    advice = (
+        f"{primary.member} has no contact with a replica, and stays the primary: all running replicas are on node "
+        f"{nodes.pop()}, which may be the one that is cut off. Check the Pod network; see {PARTITION_GUIDE}"
+    )
+    return [advice]

@@ -133,8 +133,9 @@ class Actions:
         self._cut(self._node.name, faults.ALL, HOLD_S)
 
     def partition_pods(self) -> None:
-        """Cut a node off from the other nodes only. A Lease primary with one replica then keeps its role."""
-        if self._stack.spec(REPLICA)["replicas"] == 1 and self._victims[REPLICA] in self._residents:
+        """Cut a node off from the other nodes only. A Lease primary keeps its role unless two other nodes miss it."""
+        other_nodes = {pod["spec"]["nodeName"] for pod in self._instances.servers(REPLICA).values()} - {self._node.name}
+        if len(other_nodes) < 2 and self._victims[REPLICA] in self._residents:
             self._outcome.exposed.append(REPLICA)
         self._cut(self._node.name, faults.OTHERS, HOLD_S)
 

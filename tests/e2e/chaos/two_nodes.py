@@ -54,7 +54,7 @@ class TwoNodes:
         if instances.primaries[FAILOVER][0] in residents and outcome.node == self._node_of_most_sentinels():
             outcome.exposed.append(FAILOVER)
         if outcome.step.action is Action.PARTITION_PODS:
-            if REPLICA in outcome.colocated:  # The primary keeps its Lease and a replica.
+            if instances.primaries[REPLICA][0] in residents:  # Replicas on one node do not take its Lease.
                 outcome.exposed.append(REPLICA)
             return
         for name in outcome.exposed:

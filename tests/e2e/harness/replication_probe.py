@@ -92,7 +92,7 @@ def observe(kube: Kube, namespace: str, instance: str, *, monitored: bool = Fals
         )
         return GroupState(
             servers={item.pod: item for item in server_states},
-            endpoints={suffix: _endpoint_addresses(kube, namespace, f"{instance}-{suffix}") for suffix in ("rw", "ro")},
+            endpoints={suffix: endpoint_addresses(kube, namespace, f"{instance}-{suffix}") for suffix in ("rw", "ro")},
             sentinels={item.pod: item for item in sentinel_states},
         )
 
@@ -197,7 +197,8 @@ def _pods(kube: Kube, namespace: str, name: str, instance: str) -> list[Object]:
     return [pod for pod in kube.items("pods", namespace, selector) if "deletionTimestamp" not in pod["metadata"]]
 
 
-def _endpoint_addresses(kube: Kube, namespace: str, service: str) -> frozenset[str]:
+def endpoint_addresses(kube: Kube, namespace: str, service: str) -> frozenset[str]:
+    """Return the addresses in the EndpointSlices of a Service."""
     slices = kube.items("endpointslices", namespace, f"kubernetes.io/service-name={service}")
     return frozenset(
         address for item in slices for endpoint in item.get("endpoints") or [] for address in endpoint["addresses"]

@@ -1,11 +1,13 @@
-"""The replicas that `valkeyctl status` suggests to evict, so that an instance is fault tolerant again."""
+"""The advice of `valkeyctl status` on placement: which replicas to evict, and why a partition causes no failover."""
 
 from dataclasses import replace
 from itertools import product
 
 import pytest
 
-from valkeyctl.cli.placement import eviction_commands, with_remedy
+from tests.unit.dataplane.replication.views import A, B, C, change, formed, name
+from valkeyctl.cli.placement import eviction_commands, partition_advice, with_remedy
+from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.placement.moves import MovePlanner
 from valkeyctl.dataplane.placement.tolerance import Placement, fault_tolerance
@@ -64,3 +66,15 @@ def test_status_prints_the_eviction() -> None:
     pinned = replace(desired, cluster=ClusterSection(layout={}))
     assert not eviction_commands(pinned, pods, PRIMARIES.values(), {}), "no switchover would follow"
     assert with_remedy(fault_tolerance(Placement(nodes_of("ab"))), []).message == ""
+
+
+@pytest.mark.parametrize(
+    ("nodes", "online", "lag_s", "explained"),
+    [("abb", True, 20, True), ("abc", True, 20, False), ("abb", True, 1, False), ("abb", False, 20, False)],
+    ids=["one node is cut off", "a failover follows", "healthy", "full sync"],
+)
+def test_status_explains_why_a_primary_stays(nodes: str, lag_s: int, *, online: bool, explained: bool) -> None:
+    listed = tuple(ListedReplica(name(member), online, 1, lag_s) for member in (B, C))
+    view = change(formed().view(), A, replicas=listed)
+    pods = [PodState(member, f"t-{member}", "Running", node) for member, node in nodes_of(nodes).items()]
+    assert ["node b" in line for line in partition_advice(view, pods)] == ([True] if explained else [])

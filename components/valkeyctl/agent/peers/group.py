@@ -57,6 +57,16 @@ class ReplicationGroup:
         state = self.desired.current
         return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
 
+    @property
+    def kubernetes_nodes(self) -> Mapping[Member, str]:
+        """Return the Kubernetes node of each member, as the API server last reported it. Omits unknown ones."""
+        nodes: dict[Member, str] = {}
+        for host, location in self.dns.locations.items():
+            member = self._local.environment.member_of(host)
+            if member is not None and location.node:
+                nodes[member] = location.node
+        return nodes
+
     def peer_statuses(self) -> Mapping[Member, MemberStatus]:
         """Query the other members in the spec, and return the statuses of those that respond."""
         return self.peers.query(self.desired.others, PEER_TIMEOUT_S)

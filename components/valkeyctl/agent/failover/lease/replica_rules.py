@@ -304,11 +304,11 @@ def _last_primary(lease: PrimaryLease | None, peers: PeerStatuses, holder: Membe
 def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> Action:
     """Decide whether this replica reports in the Lease that it cannot reach the holder.
 
-    Only the best candidate reports, and only if `replicas_for_role` other replicas are cut off with it. Every renewal
-    removes the report, so a report is never stale.
-
     A holder that reaches the API server but none of its replicas keeps renewing the Lease, although clients may not
-    reach it either. It cannot distinguish that from dead replicas, hence this report (ADR 0015).
+    reach it either. To the holder, this looks the same as dead replicas. So the replicas must report it (ADR 0015).
+
+    Only the best candidate reports, and only if `replicas_for_role` other replicas are cut off with it. Together, they
+    must run on at least two Kubernetes nodes. Every renewal removes the report, so a report is never stale.
     """
     if state.unreachable_s < PARTITION_AFTER_S or lease.holder is None or lease.previous_holder is not None:
         return Idle()
@@ -317,12 +317,23 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     if state.peers is None:
         return QueryPeers()
     others = [replica for replica in state.peers.values() if replica.is_settled_replica]
-    if (
-        lease.holder.member in state.peers
-        or len(others) < state.replicas_for_role
-        or not all(status.is_disconnected for status in others)
-    ):
+    reaches_holder = lease.holder.member in state.peers
+    others_agree = len(others) >= state.replicas_for_role and all(status.is_disconnected for status in others)
+    if reaches_holder or not others_agree:
         return Idle()
+    if not _are_on_several_nodes(state, [state.own, *others]):
+        return Idle("not reporting a partition: no replica on another Kubernetes node confirms it")
     last_spec = replace(spec, last_primary=lease.holder.member.ordinal)
     best = elect_primary(last_spec, {**state.peers, state.me.member: state.own}, state.endpoint_of).winner
     return ReportPartition(PARTITION_REPORTED) if best == state.me.member else Idle()
+
+
+def _are_on_several_nodes(state: LeaseState, replicas: list[LeaseSection]) -> bool:
+    """Return whether the replicas are known to run on more than one Kubernetes node.
+
+    Pods on one node still reach each other when that node loses its Pod network. If only they miss the primary, the
+    fault may be on their side. A failover would then discard the primary's writes, and no client could write afterward.
+    """
+    known = state.kubernetes_nodes
+    nodes = {known[replica.member] for replica in replicas if replica.member in known}
+    return len(nodes) > 1

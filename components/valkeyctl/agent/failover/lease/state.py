@@ -169,6 +169,7 @@ class LeaseState:
         in_sync_at: When the local server last had current data, as the primary or as a replica linked to it.
         upstream_io_at: When the local server last received data from its primary, or was a primary itself.
         min_replicas: The local server's `min-replicas-to-write`.
+        kubernetes_nodes: The Kubernetes node of each member, where that is known.
         acked_at: When each replica last acknowledged its offset to the local server.
         queried_by_at: When each peer's last request reached this agent.
         lease_write_in_flight: Whether a write of the Lease is in flight.
@@ -206,6 +207,7 @@ class LeaseState:
     in_sync_at: float = float("inf")
     upstream_io_at: float = float("inf")
     min_replicas: int = 0
+    kubernetes_nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     queried_by_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     lease_write_in_flight: bool = False

@@ -243,6 +243,10 @@ class Pod:
         return self.world.spec
 
     @property
+    def kubernetes_nodes(self) -> Mapping[Member, str]:
+        return self.world.nodes
+
+    @property
     def loaded(self) -> DataState:
         return self.world.loaded(self.member)
 

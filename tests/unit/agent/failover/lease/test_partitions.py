@@ -83,6 +83,27 @@ def test_primary_partitioned_from_replicas_releases_lease(min_replicas: int, max
         assert lost <= set(range(cut_at, cut_at + round(max_lost_s / TICK_S) + 1))
 
 
+@pytest.mark.parametrize("nodes", [{ONE: "b", TWO: "b"}, {ONE: "b"}], ids=["one node", "an unknown node"])
+def test_replicas_on_one_node_do_not_replace_a_primary_that_renews(world: World, nodes: dict[Member, str]) -> None:
+    """Their node has lost the Pod network, but not the API server."""
+    world.nodes = {ZERO: "a", **nodes}
+    world.longest_gap_s = 0.0
+    world.cut_off(ZERO)
+    world.run(3 * DURATION_S)
+    world.heal()
+    world.run(5.0)
+    assert (world.primary, world.longest_gap_s) == (ZERO, 0.0), world.logs()
+    assert world.settled(), world.logs()
+
+
+def test_replicas_on_one_node_replace_a_primary_whose_lease_expires(world: World) -> None:
+    world.nodes = {ZERO: "a", ONE: "b", TWO: "b"}
+    world.cut_off(ZERO)
+    world.cut_from_api.add(ZERO)
+    world.run(DURATION_S + 5.0)
+    assert world.primary in (ONE, TWO), world.logs()
+
+
 @pytest.mark.parametrize(("isolated_s", "only_api_s"), [(15.0, 6.0), (35.0, 25.0)])
 def test_replicas_that_reach_the_api_server_first_discard_no_writes(
     world: World, isolated_s: float, only_api_s: float
