@@ -10,13 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import closing
 
+from valkeyctl.agent.failover.sentinel.promotion_block import API_TIMEOUT_S, PromotionBlock
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
-from valkeyctl.agent.failover.sentinel.tiebreak import (
-    API_TIMEOUT_S,
-    PromotionBlock,
-    uses_tiebreaker,
-    votes_for_failover,
-)
+from valkeyctl.agent.failover.sentinel.tiebreak import uses_tiebreaker, votes_for_failover
 from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember, PodEvents
 from valkeyctl.agent.member_status import PeerStatuses

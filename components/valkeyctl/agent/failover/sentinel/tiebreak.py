@@ -1,8 +1,11 @@
-"""The API server as the tiebreaker, where one Kubernetes node or zone has enough Sentinels for a failover (ADR 0016).
+"""The rules that use the API server as a tiebreaker between two sides of a partition (ADR 0016). Pure.
 
-A primary that loses such a node keeps serving while the primary Service selects it. The node may only be cut off, and
-a replica that its Sentinels promoted would erase all of those writes when it returns. So a replica that reaches
-neither the primary nor the API server blocks its own promotion.
+They apply if one Kubernetes node or zone has enough Sentinels for a failover, as is always the case on two nodes. When
+a primary loses contact with that node, it cannot determine whether the node is down or only cut off.
+
+- The primary keeps serving as long as the `-rw` Service selects it. `isolation` implements that.
+- A replica on the other node must then not be promoted. Otherwise the primary would sync from it after the partition,
+  and lose every write since the partition began. `decide` is that rule, and `promotion_block` applies it.
 """
 
 from __future__ import annotations
@@ -10,36 +13,21 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
-from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
 from valkeyctl.agent.peers.dns import Location
-from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.server.client import MalformedReplyError
-from valkeyctl.agent.server.state import ServerState
-from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.dataplane.sentinel.model import majority
-from valkeyctl.dataplane.wait import Clock
-from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import path_of
-from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
-API_TIMEOUT_S = 1.0
-LINK_IDLE_S = 2
-"""Seconds without data after which a replica may be cut off. Each Sentinel's hello is replicated that often."""
 MIN_DOWN_AFTER_MS = 5000
 """The shortest `down-after-milliseconds` within which a replica can detect its isolation and block its promotion."""
 FAILOVER_S = 25.0
-"""Seconds beyond `down-after-milliseconds` in which a replica may replace a Ready primary, even after a split vote."""
+"""Seconds that the Sentinels may need for a failover after `down-after-milliseconds`, including one split vote."""
 CONFIRMED_AFTER_S = 3.0
-"""Seconds after which a block is due to an isolation, rather than to a failed request."""
+"""Seconds for which the cause of a block must last to count as a partition. A shorter one may be one failed request."""
 RELEASE_AFTER_S = 10.0
-"""Seconds for which the primary must then appear to be down. A busy one can do so for a moment."""
-SOURCE = "sentinels"
+"""Seconds for which the primary must appear down to end a confirmed block. A busy primary can briefly fail a probe."""
 
 
 def votes_for_failover(sentinels: SentinelConfig) -> int:
@@ -48,9 +36,11 @@ def votes_for_failover(sentinels: SentinelConfig) -> int:
 
 
 def uses_tiebreaker(sentinels: SentinelConfig, locations: Mapping[str, Location]) -> bool:
-    """Return whether one node or zone may have enough Sentinels for a failover, and replicas can block it. Pure.
+    """Return whether the tiebreaker applies: one node or zone may have enough Sentinels for a failover.
 
-    `locations` has the Sentinels and the members by host name. A Sentinel without an entry may be anywhere.
+    It never applies if the Sentinels would fail over before a replica could block its promotion.
+
+    `locations` has the Sentinels and the members by host name. A Sentinel without an entry counts toward every node.
     """
     if sentinels.down_after_ms < MIN_DOWN_AFTER_MS:
         return False
@@ -64,108 +54,99 @@ def uses_tiebreaker(sentinels: SentinelConfig, locations: Mapping[str, Location]
 
 
 class Primary(Enum):
-    """What a replica that receives no data can find out about its primary."""
+    """The state of the primary, as a replica observes it."""
 
+    CONNECTED = auto()
+    """The local server receives its data, or is the primary itself. In all other states, no data arrives."""
     EXITED = auto()
-    """Its agent holds the restart of the server."""
+    """Its agent reports that the server has exited, and that the startup gate is closed."""
     SERVING = auto()
     """Its agent reports the primary role."""
     READY = auto()
     """Its agent is unreachable, and the API server reports its Pod as Ready."""
     DOWN = auto()
-    """Its agent reports no primary, or is unreachable in a Pod that is not Ready."""
+    """Either its agent reports no serving primary, or its agent is unreachable and its Pod is not Ready."""
     UNKNOWN = auto()
     """Both its agent and the API server are unreachable."""
 
 
 @dataclass(frozen=True)
-class Block:
-    """The first and the latest time at which the primary may have been serving, in monotonic seconds."""
-
-    since: float
-    justified_at: float
-
-
-def next_block(block: Block | None, primary: Primary, now: float, *, is_outdated: bool) -> Block | None:
-    """Return the block that follows `block`, or None if the replica may be promoted. Pure.
-
-    `is_outdated` says that the replica has received no data for longer than a failover takes.
-    """
-    is_confirmed = block is not None and block.justified_at - block.since >= CONFIRMED_AFTER_S
-    has_served_alone = primary is Primary.READY and (is_outdated or is_confirmed)
-    # When a partition ends, the Sentinels flag the primary as down for a little longer, so wait for the link.
-    is_reconnecting = primary is Primary.SERVING and block is not None
-    if primary is Primary.UNKNOWN or has_served_alone or is_reconnecting:
-        return Block(since=block.since if block else now, justified_at=now)
-    if block is None or primary is Primary.EXITED:
-        return None
-    may_be_busy = is_confirmed and now - block.justified_at < RELEASE_AFTER_S
-    return block if may_be_busy else None
-
-
-class PromotionBlock:
-    """The part that sets `replica-priority 0` while the primary may be serving without the local replica.
+class Observation:
+    """The result of one check by a replica.
 
     Attributes:
-        is_active: Whether a priority of 0 must stay. `SentinelMode` restores it afterward. Any thread may read this.
-            It is true until the first check, because the previous agent process may have set the block.
+        primary: The state of the primary, or None if the tiebreaker does not apply.
+        at: The monotonic time at which the check ended, in seconds.
+        down_after_s: The Sentinels' `down-after-milliseconds`, in seconds.
     """
 
-    def __init__(self, local: LocalMember, group: ReplicationGroup, sentinels: SentinelSet, clock: Clock) -> None:
-        self._local = local
-        self._group = group
-        self._sentinels = sentinels
-        self._clock = clock
-        self._received_at = -math.inf
-        self._block: Block | None = None
-        self.is_active = True
+    primary: Primary | None
+    at: float
+    down_after_s: float
 
-    def check(self, state: ServerState) -> None:
-        """Process a poll of the local server. Sends no request while that receives data. Idempotent; never raises."""
-        if not state.serving:
-            return
-        if state.is_primary or (state.linked and state.link_idle_s < LINK_IDLE_S):
-            self._received_at = self._clock.now()
-            self._block = None
-        else:
-            self._block = self._decide()
-        self.is_active = self._block is not None
-        if self.is_active and state.is_candidate:
-            self._clear_priority()
 
-    def _decide(self) -> Block | None:
-        spec = self._sentinels.spec
-        if spec is None or self._group.desired.has_source or not uses_tiebreaker(spec, self._group.dns.locations):
-            return None
-        member = self._sentinels.reported_primary(self._sentinels.quorum) or self._group.last_upstream
-        if member is None or member == self._local.environment.member:
-            return None
-        primary = self._observe(member)
-        now = self._clock.now()
-        is_outdated = now - self._received_at > spec.down_after_ms / 1000 + FAILOVER_S
-        return next_block(self._block, primary, now, is_outdated=is_outdated)
+@dataclass(frozen=True)
+class Block:
+    """A period in which the replica must not be promoted. Times are monotonic, in seconds.
 
-    def _observe(self, primary: Member) -> Primary:
-        """Ask the primary's agent, or else the API server."""
-        status = self._group.peers.query([primary], PEER_TIMEOUT_S).get(primary)
-        if status is not None:
-            if status.held:
-                return Primary.EXITED
-            return Primary.SERVING if status.is_primary else Primary.DOWN
-        env = self._local.environment
-        path = path_of("v1", "pods", env.namespace, pod_name(env.instance, primary))
-        try:
-            pod = self._local.api().with_timeout(API_TIMEOUT_S).find(path)
-        except KubeError:
-            return Primary.UNKNOWN
-        return Primary.READY if pod is not None and is_ready(pod) else Primary.DOWN
+    Attributes:
+        since: When a check first found that the primary may be serving without this replica.
+        renewed_at: When a check last found that.
+    """
 
-    def _clear_priority(self) -> None:
-        try:
-            with self._local.connect() as link:
-                link.execute(("CONFIG", "SET", "replica-priority", 0))
-        except (OSError, MalformedReplyError) as error:
-            self._local.log.warning(SOURCE, f"cannot block the promotion of the isolated replica: {error}")
-            return
-        self._local.log.warning(SOURCE, "blocking promotion: this replica is cut off, and the primary may be serving")
-        self._local.monitor.request_poll()
+    since: float
+    renewed_at: float
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Return whether the cause has lasted long enough to count as a partition."""
+        return self.renewed_at - self.since >= CONFIRMED_AFTER_S
+
+
+@dataclass(frozen=True)
+class BlockState:
+    """The state that one check passes to the next.
+
+    Attributes:
+        connected_at: The monotonic time at which the primary was last `CONNECTED`.
+        block: The current block, or None if the replica may be promoted.
+    """
+
+    connected_at: float = -math.inf
+    block: Block | None = None
+
+
+def decide(observation: Observation, state: BlockState) -> BlockState:
+    """Return the next state. The replica must not be promoted while that state has a `block`."""
+    if observation.primary is Primary.CONNECTED:
+        return BlockState(connected_at=observation.at)
+    if _may_serve_without_replica(observation, state):
+        since = observation.at if state.block is None else state.block.since
+        return replace(state, block=Block(since, renewed_at=observation.at))
+    if _may_only_be_busy(observation, state.block):
+        return state
+    return replace(state, block=None)
+
+
+def _may_serve_without_replica(observation: Observation, state: BlockState) -> bool:
+    """Return whether the primary may be accepting writes that a promotion of this replica would discard."""
+    match observation.primary:
+        case Primary.UNKNOWN:
+            return True
+        case Primary.READY:
+            # A Pod stays Ready for a while after its node is lost, so Ready alone must not prevent a failover.
+            was_cut_off = state.block is not None and state.block.is_confirmed
+            failover_is_overdue = observation.at - state.connected_at > observation.down_after_s + FAILOVER_S
+            return was_cut_off or failover_is_overdue
+        case Primary.SERVING:
+            # After a partition, the Sentinels flag the primary as down for a little longer. Wait until data arrives.
+            return state.block is not None
+        case _:
+            return False
+
+
+def _may_only_be_busy(observation: Observation, block: Block | None) -> bool:
+    """Return whether the primary has appeared down for too short a time to end a confirmed block."""
+    if observation.primary is not Primary.DOWN or block is None:
+        return False
+    return block.is_confirmed and observation.at - block.renewed_at < RELEASE_AFTER_S
