@@ -30,15 +30,18 @@ from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 HEARTBEAT_S = 10.0
-"""The heartbeat timeout, in seconds, of the monitor, the startup gate and the HTTP server."""
+"""Seconds without a heartbeat after which a thread counts as stuck. Threads that use the API server get longer."""
 FAILURE_CHECK_S = 1.0
 """Seconds between checks for a failed thread, which ends the process."""
 LEASE_RELEASE_S = 2.0
-"""Seconds for the reconcile loop to release its Lease at exit. Other threads are not joined, to keep rollouts fast."""
+"""Seconds that an exiting agent waits for the reconcile loop to release its Lease.
+
+It does not wait for the other threads, because that would slow down every rollout.
+"""
 
 
 class Agent:
-    """The sidecar of one member. What depends on the topology is behind `AgentTopology`."""
+    """The sidecar of one member. It runs the common threads, and an `AgentTopology` adds those of the topology."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
         """Create and connect the parts. Raises OSError if the port or the shared volume cannot be used."""
@@ -61,7 +64,7 @@ class Agent:
         routes[SELF_CHECK_PATH] = self._self_check.respond
         if "KUBERNETES_SERVICE_HOST" in os.environ:
             routes[connectivity.PATH] = connectivity.connectivity_route(os.environ, environment.agent_port)
-            # A port-forward connects to the Pod's loopback address.
+            # Listen on all addresses, because a port-forward connects to the Pod's loopback address.
             address = "::" if ":" in address else "0.0.0.0"  # noqa: S104 - the Pod has its own network namespace
         self._http = AgentHttpServer(address, environment.agent_port, routes, log)
 
@@ -101,9 +104,10 @@ class Agent:
 
 
 def create_topology(environment: Environment, log: Log) -> AgentTopology:
-    """Create the parts of this Pod's topology and failover mode. Raises OSError for the shared volume.
+    """Create the parts of this Pod's topology and failover mode.
 
-    Only these parts are imported, because the server's start waits until Python has compiled every import (ADR 0011).
+    The imports are local, so that a Pod loads only the modules that it needs. The server cannot start until Python has
+    compiled them (ADR 0011). Raises OSError if the shared volume cannot be used.
     """
     if environment.architecture == CLUSTER:
         from valkeyctl.agent.topology.cluster import ClusterAgent  # noqa: PLC0415

@@ -54,14 +54,14 @@ class StartAs:
 
 
 def link_silence_s(state: ServerState, *, overdue_s: int = PING_S + 1) -> float:
-    """Return the idle time of the replication link if it exceeds `overdue_s`. See `promotions.Silence`."""
+    """Return the seconds for which the replication link has been idle, or 0 if that is at most `overdue_s`."""
     return state.link_idle_s if state.link_idle_s > overdue_s else 0.0
 
 
 class FailoverMode(ABC):
     """A way of determining the primary of a replication group. All methods may be called from any thread.
 
-    The defaults are those of a mode that keeps no record of the primary.
+    The default methods suit the manual mode, which keeps no record of the primary.
 
     Attributes:
         changes_roles: Whether only this mode, and never a reconcile, may promote, demote or switch over a member.
@@ -88,8 +88,9 @@ class FailoverMode(ABC):
         return None
 
     def confirm_primary(self, since: float) -> bool:  # noqa: ARG002 - a mode without decisions confirms none
-        """Return whether a decision made after `since` confirms the local primary.
+        """Return whether the local server is the primary, according to information that is newer than `since`.
 
+        The routing loop calls this before it moves `-rw`, because the cached `primary` may predate a failover.
         `since` is a `time.monotonic` value. May block on requests for up to two seconds.
         """
         return False
@@ -103,7 +104,7 @@ class FailoverMode(ABC):
         """
 
     def connect_to_replica(self, address: Address) -> ServerConnection:
-        """Connect to a replica that the local server lists. Raises OSError, also for one that is not a member."""
+        """Connect to a replica that the local server lists. Raises OSError if that fails or it is not a member."""
         member = self._group.desired.member_at(address.host)
         if member is None:
             raise ConnectionError(f"{address} is not a member")
@@ -125,11 +126,11 @@ class FailoverMode(ABC):
         return self.is_automatic
 
     def refresh_primary(self) -> Member | None:
-        """Return `primary`, after querying its source if the cached decision may predate a failover."""
+        """Return an up-to-date `primary`. A mode whose cached value can miss a failover sends a new query first."""
         return self.primary
 
     def possible_primaries(self) -> Sequence[Member]:
-        """Return the members that may have succeeded the local server."""
+        """Return the members that may be the primary now, in place of the local server."""
         primary = self.refresh_primary()
         return [] if primary is None else [primary]
 
@@ -138,19 +139,23 @@ class FailoverMode(ABC):
         return link_silence_s(state)
 
     def failover_problem(self) -> str:
-        """Return why the Sentinels, if there are any, could not fail over with this agent, or "". Never raises."""
+        """Return why a failover would not work now, or "". Only the Sentinel mode has such a check. Never raises."""
         return ""
 
     def on_poll(self, state: ServerState) -> None:
         """Handle a poll of the local server."""
 
     def on_exit(self) -> None:
-        """Handle the exit of the local server. No server starts until this returns, within seconds. Never raises."""
+        """Handle the exit of the local server. Never raises.
+
+        The server cannot restart until this returns, so it must return within seconds.
+        """
 
     def before_agent_exit(self) -> None:
-        """Prepare the agent's exit, within seconds, while its threads still run. Idempotent.
+        """Do the last work after SIGTERM, while the agent's threads still run. Idempotent; returns within seconds.
 
-        A force-deleted Pod gets a second for its preStop hook. Its agent and its server then receive SIGTERM together.
+        This matters in a force-deleted Pod. Its preStop hook gets only a second, which is often too short for a
+        switchover. The agent and the server then receive SIGTERM together.
         """
 
     def routes(self) -> Mapping[str, http.Route]:

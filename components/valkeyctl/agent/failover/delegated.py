@@ -1,4 +1,7 @@
-"""The switchover that `pulumi up` has planned and the primary's agent runs, next to the servers (ADR 0014)."""
+"""A switchover that `pulumi up` plans and then delegates to the primary's agent (ADR 0014).
+
+Clients wait during a switchover, and it takes many round trips. Those are much shorter from inside the cluster.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ _SOURCE = "switchover"
 
 
 class DelegatedSwitchover:
-    """The handler of delegations. It runs one at a time, and finishes it even if the caller disconnects."""
+    """The HTTP handler that runs one switchover at a time, and finishes it even if the caller disconnects."""
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, routing: Routing) -> None:
         self._local = local
@@ -70,7 +73,8 @@ class DelegatedSwitchover:
     def _require_own_sentinels(self, planned: PlannedSwitchover) -> None:
         """Raise ValkeyctlError or OSError unless each Sentinel in the request is one of this instance.
 
-        They receive a password that other instances may share. A server container lacks it, but can sign requests.
+        The agent sends the Sentinels' password to these addresses, and other instances may share that password. A
+        compromised server container can sign a request. Without this check, it could obtain the password that way.
         """
         desired = self._group.desired.current
         config = None if desired is None else desired.sentinel_config

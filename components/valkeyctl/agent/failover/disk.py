@@ -100,7 +100,10 @@ class DiskSwitchover:
         return is_good(copy) and not self._local.disk_error(replica)
 
     def _surviving_members(self, replicas: set[Address]) -> set[Address]:
-        """Return the replicas that are members whose Pods stay. Without the API server, that is all of them."""
+        """Return the replicas that are members and whose Pods are not terminating.
+
+        Returns all of them if the API server is unreachable. `connect_to_replica` still refuses a foreign replica.
+        """
         if not replicas:
             return replicas
         env = self._local.environment

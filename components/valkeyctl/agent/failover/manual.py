@@ -64,6 +64,9 @@ class ManualMode(FailoverMode):
         return start_as(self._group.desired.current, me, peers, waited_s, was_replica=was_replica)
 
     def possible_primaries(self) -> Sequence[Member]:
-        """Return the upstream of a replica. Nothing records the successor of a primary, so it may be any member."""
+        """Return the member that the local server last replicated.
+
+        If the server was the primary, return all other members, because this mode does not record a successor.
+        """
         upstream = self._group.last_upstream
         return self._group.desired.others if upstream is None else [upstream]

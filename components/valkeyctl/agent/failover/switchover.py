@@ -24,12 +24,15 @@ SOURCE = "prestop"
 POLL_TIMEOUT_S = 1.0
 """Seconds to wait for a new poll of the local server."""
 MAX_FOLLOWER_LAG_S = 3.0
-"""Seconds without an acknowledgment after which a switchover does not wait for a replica that is not its target."""
+"""Seconds without an acknowledgment after which a replica may be lost.
+
+A switchover does not try to point such a replica at the new primary, because clients would wait for the timeout.
+"""
 
 
 @dataclass(frozen=True)
 class SwitchoverRequest:
-    """The terms of a switchover from the local server.
+    """The parameters of a switchover from the local server.
 
     Attributes:
         deadline: The monotonic time after which no attempt starts.
@@ -88,7 +91,7 @@ class ShutdownSwitchover(ABC):
 
 
 class GroupSwitchover(ShutdownSwitchover):
-    """A switchover within a replication group. This base class is for one without a Lease or Sentinels."""
+    """A switchover within a replication group. The manual mode uses it directly, and the Sentinel mode extends it."""
 
     def __init__(self, local: LocalMember, group: ReplicationGroup) -> None:
         super().__init__(local)

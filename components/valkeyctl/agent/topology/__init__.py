@@ -1,1 +1,1 @@
-"""The wiring of the agent's parts: a module per topology, behind `base.AgentTopology`."""
+"""The assembly of the agent's parts. Each topology has a module that implements `base.AgentTopology`."""

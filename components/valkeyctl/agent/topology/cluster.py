@@ -56,7 +56,7 @@ class ClusterReconcilePolicy(ReconcilePolicy):
         return cluster.repair(context, state, status)
 
     def placement_needs_lease(self, api: Api, state: DesiredState, primaries: frozenset[Member]) -> bool:
-        """Read where the `primaries` run. See `ReconcilePolicy`."""
+        """Return whether the placement of the `primaries` needs a reconcile. See `ReconcilePolicy`."""
         from valkeyctl.agent.reconcile import cluster  # noqa: PLC0415
 
         return cluster.placement_needs_lease(api, self._environment, state, primaries)
@@ -118,6 +118,7 @@ class ClusterAgent:
         return self._policy.status_for(self._status.poll_for(peer), peer)
 
     def _update_peer_addresses(self, _state: ServerState) -> None:
-        # Not from `CLUSTER NODES`, which shows the external address of a node that announces one. Also while the server
-        # is down: it may have met its replica after the last poll, and the startup gate must reach that replica.
+        # Read nodes.conf, because with external access `CLUSTER NODES` shows the nodes' external addresses.
+        # Read it even while the server is down. A replica may have joined between the last poll and the server's exit,
+        # and the startup gate needs that replica's address.
         self.peers.update_from_node_table(self.local.files.node_table())

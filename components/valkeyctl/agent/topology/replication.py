@@ -1,4 +1,4 @@
-"""The parts of a replication group's agent. What differs by failover mode is behind `FailoverMode`."""
+"""The parts of a replication group's agent. A `FailoverMode` supplies those that depend on the mode."""
 
 from __future__ import annotations
 
@@ -51,7 +51,10 @@ SOURCE_INTERVAL_S = 1.0
 
 
 class SourceLoop:
-    """The runner of the `SourceFollower`, which it imports only once the instance may have a source (ADR 0011)."""
+    """The loop that replicates a source: a server outside the instance, as in a standby or a live migration.
+
+    `SourceFollower` does the work. Most instances have no source, so it is imported on first use (ADR 0011).
+    """
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
         self._local = local
@@ -155,7 +158,9 @@ class ReplicationAgent:
         ]
         if (file := environment.hosts_file) is not None:
             file.touch()
-            # A new server must not connect to an outdated address from DNS. A previous agent's may be even older.
+            # Until `HostSync` has the current addresses, the server must not connect to an outdated one.
+            # In a new Pod, the file is empty: give the members no address, because DNS may be outdated.
+            # After a restart of the agent, the file may be older than DNS: remove the members from it.
             write_hosts(environment, None if file.stat().st_size else {})
 
     def connect_to_upstream(self) -> ServerConnection:

@@ -1,1 +1,1 @@
-"""What the agents add to the failover of the cluster bus: startup rules, takeover, and checks of the upstream."""
+"""The agents' additions to Valkey's cluster failover: startup rules, forced failover, and a check of the primary."""

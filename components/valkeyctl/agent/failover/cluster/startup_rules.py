@@ -178,9 +178,11 @@ def _running(peers: PeerStatuses) -> PeerStatuses:
 def _was_not_failed_over(me: MemberStatus, peers: PeerStatuses) -> bool:
     """Return whether a primary with an AOF can rule out that it was failed over while it was down.
 
-    An election needs a majority of the primaries. If the primaries that did not answer are too few for a majority, at
-    least one that answered would have voted. That voter either reports the new owner, which the caller handles, or
-    missed the result and reports a current epoch that no slot owner has.
+    An election needs the votes of a majority of the primaries. If enough primaries have responded, every possible
+    majority includes one of them. After an election, that voter reports one of two things:
+
+    - The new slot owner. The caller handles this case.
+    - A current epoch that no slot owner has, if it voted but missed the result. This function checks for that.
     """
     if me.data.kind not in AOF_KINDS:
         return False
@@ -224,9 +226,9 @@ def classify_membership(me: MemberStatus, statuses: Mapping[Member, MemberStatus
     the shard is added again, the server would return as a stale node with stale data. So the files are set aside, and
     the member starts as a new node (ADR 0012).
 
-    Only running servers can show that the node was forgotten, since a node table on disk may be as stale as its own.
-    One peer that knows the node proves membership, whereas a server that could not be polled proves nothing. If the
-    member's shard serves any slot, the member has a primary to replicate and need not start as a new node.
+    Only running servers can show that the cluster has forgotten the node, because a stopped peer's `nodes.conf` may be
+    outdated too. One running peer that knows the node proves membership. A server that could not be polled proves
+    nothing. If the member's shard serves any slot, the member can replicate its primary and keeps its node ID.
     """
     if not knows_other_shards(me):
         return MembershipState.MEMBER

@@ -62,7 +62,7 @@ class ClusterShutdown(ShutdownSwitchover):
         """Do nothing, because no fence can interrupt the shutdown of a cluster node."""
 
     def prepare_teardown(self) -> None:
-        """Reset `shutdown-on-sigterm failover`. If the server keeps running, `ConfigSync` reverts that as drift."""
+        """Turn off `shutdown-on-sigterm failover`. If the server does not stop after all, `ConfigSync` restores it."""
         with self._local.connect() as link:
             if link.execute(("CONFIG", "GET", "shutdown-on-sigterm"))[0] == [b"shutdown-on-sigterm", b"failover"]:
                 link.execute(("CONFIG", "SET", "shutdown-on-sigterm", "default"))

@@ -89,7 +89,7 @@ class TakeoverLoop:
         statuses = self._query_peers(me)
         primary = next((status for status in statuses.values() if status.node_id == me.primary_id), None)
         if primary is not None and primary.running:
-            # The primary is running. If a poll made after its answer still shows the link down, writes are missed.
+            # If the link is still down although the primary is running, this replica is missing writes.
             if not self._monitor.refresh(PEER_TIMEOUT_S).link_up:
                 self._reporter.mark_out_of_sync()
             return False
@@ -112,10 +112,11 @@ class TakeoverLoop:
         return True
 
     def _query_peers(self, me: MemberStatus) -> Mapping[Member, MemberStatus]:
-        """Query the primary's agent and, once that has reported its server as down, all primaries and the shard.
+        """Return the statuses that a takeover decision needs.
 
-        The link is also down during every full sync. No takeover is possible while the primary runs or its agent is
-        silent, so the replicas of a large cluster do not query every shard then.
+        At first, only the primary's agent is queried, because no takeover is possible until it reports its server as
+        down. After that report, all primaries and this shard's replicas are queried. The link is also down during every
+        full sync, so querying them all from the start would burden a large cluster.
         """
         if self._down_at is None:
             primary = [node.member for node in me.owners if node.node_id == me.primary_id and node.member]

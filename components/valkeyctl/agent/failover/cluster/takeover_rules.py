@@ -65,9 +65,9 @@ def decide_takeover(
     """Decide whether to promote the replica `me` now, and how. Pure; acting twice on one result is harmless.
 
     Args:
-        me: The local status. It must be from after the primary was first reported down.
-        peers: The peers' statuses. The primary's must also be from after that, and at most a second old, because the
-            safety of a takeover depends on it.
+        me: The local status. It must have been read after the primary was first reported down.
+        peers: The peers' statuses. The primary's status must also have been read after that report. It must be at most
+            a second old, because the primary's agent keeps its server down only briefly after it has responded.
         down_s: Seconds since the primary was first reported down.
         forced_s: Seconds since `CLUSTER FAILOVER FORCE` was last sent during this outage; None if it was not.
         timeouts: The timeouts.

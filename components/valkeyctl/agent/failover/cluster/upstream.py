@@ -70,7 +70,10 @@ class UpstreamVerifier:
         return known or not me.primary_id
 
     def _upstream_is_expected(self, state: ServerState) -> bool:
-        """Return whether the upstream is the expected node. True for a primary, which may be demoted at any time."""
+        """Return whether the server replicates from the expected node.
+
+        Returns True for a primary. It may be demoted at any time, and then needs working credentials.
+        """
         fields = state.fields
         return not state.is_replica or self._is_node(
             fields.get("master_host", ""), int(fields.get("master_port") or 0), state.own_line.primary_id

@@ -22,7 +22,8 @@ The argument has five parts:
 5. In failsafe mode, a holder that cannot renew extends its deadline only if every candidate promises not to take over.
    A majority is not enough, because any single candidate can take the Lease.
 
-No member waits for a holder that has retired: its server has exited, and its token is never used again.
+A holder whose server has exited can retire, which means that it never uses its token again. The other members then need
+not wait for the Lease to expire.
 
 A member that is the only candidate has no deadline, because no other member may take the Lease.
 """

@@ -63,7 +63,7 @@ IDLE_INTERVAL_S = 0.5
 SWITCHOVER_RETRY_S = 15.0
 """Seconds before a failed switchover is retried."""
 URGENT_RETRY_S = 3.0
-"""The same for a primary that rejects writes anyway, so that another attempt delays no client."""
+"""Seconds before that retry if the disk has failed. The primary rejects writes anyway, so a retry delays no client."""
 MAX_GRANT_TIMEOUT_S = 2.5
 """The longest wait for failsafe grants, in seconds."""
 MAX_WRITABLE_S = 1e9
@@ -71,7 +71,11 @@ SOURCE = "lease"
 
 
 def _grant_timeout_s(state: LeaseState) -> float:
-    """Return the seconds to wait for failsafe grants. While renewals still succeed, the wait must not delay them."""
+    """Return the seconds to wait for the peers' replies to a failsafe request.
+
+    While the last renewal is still valid, the wait is short, so that it does not delay the next renewal. After that,
+    only the grants keep the server writable, so slow peers get more time.
+    """
     depends_on_grants = state.now - state.renewed_at > state.timing.soft_s
     if not depends_on_grants:
         return PEER_TIMEOUT_S
@@ -115,7 +119,7 @@ class LeaseController(Routing):
         self.in_sync: frozenset[Member] = frozenset()
         self.switchover_deadline = float("-inf")
         self.switchover_excluded = frozenset[Address]()
-        """The replicas that the agent's own request for a switchover excludes, until `switchover_deadline`."""
+        """The replicas that must not be promoted in the switchover that this agent has requested."""
         self._failsafe_at = float("-inf")
         self._retry_switchover_at = float("-inf")
         self._queried_at = float("-inf")
@@ -431,9 +435,10 @@ class LeaseController(Routing):
         spec = lease_state.spec
         after = action.previous_holder
         if lease_state.replacement is not None and lease_state.own.is_primary and lease_state.remaining_s > 0:
-            # Only a primary within its deadline recreates a deleted Lease, because no other server can be writable
-            # then. The request could be applied after that deadline, when another primary exists. Naming this Pod as
-            # the yielding holder makes it wait in that case, as a switchover target does.
+            # The Lease was deleted. Only a primary within its deadline may recreate it, because no other server can
+            # be writable then. But the API server could apply the request late, when another primary exists. So this
+            # Pod names itself as the previous holder too. If it was demoted meanwhile, it then waits for a full
+            # duration before it promotes its server again.
             lease = lease_state.replacement
             after = self.me
         if lease is None:
@@ -523,7 +528,7 @@ class LeaseController(Routing):
             self._retry_switchover_at = self._now() + retry_s
 
     def route_to(self, primary: Member, timeout_s: float, /) -> None:
-        """Route the clients in a switchover. The query makes the new primary's agent poll its server."""
+        """Move `-rw` to the new primary, and then query its agent, so that the agent notices the promotion at once."""
         self._group.routing.route_to(primary, timeout_s)
         self._peers.query(self._status(self._monitor.state), frozenset({primary}))
 

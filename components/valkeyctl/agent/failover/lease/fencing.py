@@ -49,7 +49,7 @@ CLOCK_DRIFT_S = 0.5
 MIN_REMAINING_S = 0.75
 """Minimum seconds that must remain before the soft deadline for a server to be promoted."""
 MIN_WRITE_TIMEOUT_S, MAX_WRITE_TIMEOUT_S = 2.0, 15.0
-"""The range of `Timing.write_timeout_s`. The maximum is below the heartbeat of the thread that writes."""
+"""The range of `Timing.write_timeout_s`. A write must time out before the writing thread counts as stuck."""
 
 
 @dataclass(frozen=True)
@@ -179,9 +179,11 @@ class PersistentState:
     """The state that must survive a restart of the agent. Not thread-safe: callers synchronize.
 
     The file is read once, and rewritten before any change is acted on. It is on the Pod's in-memory volume, so a
-    replacement Pod starts without it. Losing a failsafe grant that way is safe: the new Pod has a new token and waits
-    for the Lease to expire before taking it, which outlasts any grant of its predecessor. It skips that wait if its
-    predecessor was the only member and transferred the Lease to it, and in that case there was no peer to grant it to.
+    replacement Pod starts without it.
+
+    The new Pod therefore does not know the failsafe grants of the old one. That is safe, because it has a new token
+    and must wait for the Lease to expire, which takes longer than any grant lasts. Only the replacement of a single
+    member skips that wait, and a single member has no peer to which it could have given a grant.
     """
 
     def __init__(self, run: Path) -> None:

@@ -94,7 +94,7 @@ class LeaseClient:
 
     @property
     def renewal_overdue_s(self) -> float:
-        """Return the seconds since another member last held the Lease, if that exceeds half its duration; else 0.
+        """Return the seconds since another member last renewed the Lease, or 0 within half of the Lease duration.
 
         The value keeps growing after this Pod has acquired the Lease, so it is still valid at the promotion.
         """

@@ -132,7 +132,7 @@ class LeaseFailover(FailoverMode):
         for _ in Poll("the switchover", request.deadline + MAX_OVERTIME_S - began_at, BUSY_INTERVAL_S / 2):
             now = time.monotonic()
             state = self._monitor.refresh(POLL_TIMEOUT_S)
-            # The transfer and the target's own write precede the switchover of the servers.
+            # Allow extra time for two writes of the Lease: this agent's transfer, and then the target's renewal.
             if now > request.deadline + 2 * self._lease_client.write_s and not state.is_replica:
                 break
             if state.phase is ServerPhase.UNRESPONSIVE and self._controller.fence.until is not None:
@@ -158,9 +158,12 @@ class LeaseFailover(FailoverMode):
                 return
 
     def before_agent_exit(self) -> None:
-        """Stay until the Lease no longer names this Pod, if the server exits too and there is a successor.
+        """Delay the agent's exit until another Pod has the Lease, for at most `RETIRE_TIMEOUT_S`.
 
-        A primary retires in favor of a replica. The only member passes the Lease to the Pod that will replace it.
+        This saves the successor the wait for the Lease to expire. It applies in two cases, once the server has exited:
+
+        - The server was a primary with a replica in sync. The agent retires, so that a replica can take the Lease.
+        - This is the only member. The agent passes the Lease to the Pod that will replace this one.
         """
         controller = self._controller
         retires = bool(controller.in_sync) and not controller.shutting_down
@@ -176,14 +179,14 @@ class LeaseFailover(FailoverMode):
                 self._request_acks()
 
     def _request_acks(self) -> None:
-        """Make the replicas acknowledge their offsets, for which a stopping server would wait up to a second."""
+        """Make the replicas acknowledge their offsets now. A stopping primary waits up to a second for that."""
         with suppress(OSError, MalformedReplyError):
             for member in self._controller.in_sync:
                 with self._peers.connect_to(member, PROBE_TIMEOUT_S) as link:
                     link.send(REQUEST_ACK)
 
     def start(self, threads: Threads) -> None:
-        """Start the HA loop and its helper threads. That for DNS has no heartbeat, because an outage blocks it."""
+        """Start the HA loop and its helper threads. The DNS thread has no heartbeat, because a lookup can hang."""
         threads.start("lease-dns", math.inf, lambda worker: self._peers.resolve_names(worker.stopping))
         threads.start("lease-fence", 30.0, self._enforce_deadline)
         threads.start("lease-client", 30.0, self._lease_client.run)

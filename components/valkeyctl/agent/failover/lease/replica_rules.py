@@ -31,14 +31,14 @@ from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
 PeerStatuses = Mapping[Member, LeaseSection]
 
 PARTITION_AFTER_S = PING_S + 2.0
-"""Seconds that the holder must keep renewing, unheard by a replica, before that replica checks for a partition.
+"""Seconds for which a replica must observe renewals, but no data from the primary, before it suspects a partition.
 
-If the holder's Kubernetes node is lost, its last renewal is at most `PING_S` after the last data that its replicas
-received. The replicas therefore never write to that Lease, which would delay its expiry.
+The value exceeds `PING_S`, so that the loss of the holder's Kubernetes node never looks like a partition. In that case,
+the renewals end at most `PING_S` after the last data. A report would change the Lease, and so delay its expiry.
 """
 PARTITION_REPORTED = "reporting a partition: the Lease holder is unreachable, and this side could accept writes"
 MAX_MISSED_S = 60.0
-"""Maximum seconds of writes that a replica may have missed and still replace a primary whose volume may return."""
+"""Seconds of missed writes beyond which a replica does not take over, but waits for the primary's volume to return."""
 
 
 def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> Action:
@@ -86,8 +86,8 @@ def _is_blocked_only_copy(state: LeaseState, peers: PeerStatuses) -> bool:
 def _await_switchover(state: LeaseState, previous: HolderIdentity) -> Action:
     """Act as a switchover target: arm the fence and wait for the previous holder to promote the local server.
 
-    This agent must not promote its server while the old primary can accept writes. It clears `stay_primary` only
-    after the previous holder's deadline has passed, or after it retires or reports a replica with a disarmed fence.
+    This agent must not promote its server while the old primary can accept writes. So it keeps `previous_holder` in the
+    Lease until that holder's deadline has passed, or it has retired, or it reports a replica with a disarmed fence.
     """
     previous_has_expired = (
         state.observed is not None
@@ -240,7 +240,8 @@ def _acquire(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec, peer
 def _with_api_access(peers: PeerStatuses) -> PeerStatuses:
     """Drop the replicas that cannot reach the API server, however recent their data is.
 
-    Call this only after they have had enough time to act.
+    Such a replica cannot take the Lease, so waiting for it would block the failover. Its newest writes may be lost, so
+    call this only after it has had a full Lease duration to reach the API server.
     """
     return {member: status for member, status in peers.items() if status.api_reachable or status.is_primary}
 
@@ -248,8 +249,8 @@ def _with_api_access(peers: PeerStatuses) -> PeerStatuses:
 def _silent_live_primary(state: LeaseState, peers: PeerStatuses) -> Member | None:
     """Return a primary that still sends data to a replica but did not answer the status request, if there is one.
 
-    Such a primary has a busy server and an agent in another failover mode, so the Lease does not fence it. A primary in
-    Lease mode would have stopped before the Lease could be taken.
+    This can happen during a change of the failover mode. The primary's agent does not use the Lease, so nothing fences
+    its server, and that server may be too busy to reply. A primary in Lease mode would have stopped by now.
     """
     upstreams = (
         state.member_at(status.upstream) for status in (state.own, *peers.values()) if status.receives_from_primary
@@ -291,9 +292,9 @@ def _choose(state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses, *, la
 def _last_primary(lease: PrimaryLease | None, peers: PeerStatuses, holder: Member) -> Member:
     """Return the member whose AOF counts as the last primary's.
 
-    That is normally the holder, but the holder may have exited before it accepted a write. If `last_primary` names
-    another member and both have only their AOFs, the later modification time decides: a promoted replica appended to
-    its own AOF, whereas one that was never promoted stopped writing first.
+    That is normally the holder. But a new holder may have exited before its promotion, or before it could record the
+    promotion in the Lease. `last_primary` then still names its predecessor. If both have only their AOFs, the one that
+    was modified later wins, because the holder's AOF is newer only if the holder has accepted writes.
     """
     recorded = lease.last_primary if lease is not None else None
     if recorded is None or recorded == holder or not {recorded, holder} <= set(peers):

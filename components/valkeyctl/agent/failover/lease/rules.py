@@ -36,16 +36,19 @@ It starts when less than the fraction `FAILSAFE_AT` of `Timing.soft_s` remains, 
 seconds.
 """
 TARGET_READY_S = 3.0
-"""Seconds that a switchover target has to arm its fence, besides its write, before the primary takes the Lease back."""
+"""Seconds that a switchover target has to arm its fence. After that, the primary takes the Lease back.
+
+The target must write the Lease first, so the measured duration of a write is added.
+"""
 ACK_TOLERANCE_S = 3.0
 """Seconds of tolerance for treating replicas as disconnected together.
 
-A replica whose last acknowledgment is more than this before the primary had too few replicas may lack later writes.
+A replica that disconnected earlier than that may lack writes that the others have, so it does not get the Lease.
 """
 TRANSFER_WINDOW_S = 20.0
-"""Seconds beyond the Lease duration for which a partitioned primary that accepts writes still gives way.
+"""Seconds for which a partitioned primary may transfer the Lease, starting one Lease duration into the partition.
 
-The transfer discards every write since the partition began, so a later report would do more harm than the partition.
+A transfer discards every write since the partition began. After this window, the primary keeps its role instead.
 """
 UNLEASED_WRITES_S = 3.0
 """Seconds that a server promoted by a user's `FAILOVER` may accept writes before the Lease names it."""
@@ -151,7 +154,8 @@ def _needs_failsafe(state: LeaseState) -> bool:
     if state.remaining_s <= 0 or state.now - state.failsafe_requested_at < FAILSAFE_INTERVAL_S:
         return False
     is_deadline_near = state.remaining_s < FAILSAFE_AT * state.timing.soft_s
-    # Two more slow writes follow the transfer, and no peer grants anything once the Lease names the target.
+    # If the transfer is slow, the target's renewal and the write of `-rw` will be slow too. Extend the deadline now,
+    # because the peers refuse grants to this member once the Lease names the target.
     is_transfer_slow = state.is_starting_switchover and state.now - state.tried_at >= FAILSAFE_INTERVAL_S
     return is_deadline_near or is_transfer_slow
 

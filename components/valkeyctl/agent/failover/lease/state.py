@@ -164,8 +164,8 @@ class LeaseState:
         failsafe_requested_at: When failsafe grants were last requested.
         switchover_since: When the Lease was first read with this member as the target of the current switchover.
         api_reachable_since: Since when the API server has been reachable.
-        rolled_back_until: Until when another server may accept writes under a Lease version that the API server lost in
-            a restore from backup.
+        rolled_back_until: After an etcd restore, the time until which no server may be promoted. The holder of a
+            newer version of the Lease, which the restore has erased, may accept writes until then.
         in_sync_at: When the local server last had current data, as the primary or as a replica linked to it.
         upstream_io_at: When the local server last received data from its primary, or was a primary itself.
         min_replicas: The local server's `min-replicas-to-write`.
@@ -228,7 +228,7 @@ class LeaseState:
 
     @property
     def holds(self) -> bool:
-        """Return whether the Lease names this Pod, or has only its Pod name, which `pulumi up` writes."""
+        """Return whether the Lease names this Pod. A name without a token counts too, as `pulumi up` writes it."""
         return self.lease is not None and self.lease.holder in (self.me, HolderIdentity(self.me.member))
 
     @property
@@ -248,7 +248,7 @@ class LeaseState:
 
     @property
     def holder_retired(self) -> bool:
-        """Return whether the only identity that may accept writes under the Lease has retired."""
+        """Return whether the holder has retired, and no previous holder may still accept writes."""
         if self.lease is None or self.retired is None:
             return False
         return self.lease.holder == self.retired and self.lease.previous_holder is None
@@ -267,7 +267,8 @@ class LeaseState:
     def unreachable_s(self) -> float:
         """Return the seconds for which this member has observed renewals, but no data from the primary.
 
-        The time without the API server does not count: a node that returns may reach it before it reaches the Pods.
+        The count restarts when the API server becomes reachable again. A node that returns from an outage may reach
+        the API server before it reaches the other Pods, and that delay is not a partition.
         """
         if self.observed is None:
             return 0.0
@@ -287,7 +288,8 @@ class LeaseState:
     def renew_s(self) -> float:
         """Return the interval between renewals.
 
-        Slow renewals leave a pause. Without it, each would win against a switchover request that is just as slow.
+        If writes to the API server are slow, the interval grows to leave a pause between two renewals. Otherwise a
+        request for a switchover, which also writes the Lease, would always fail with a conflict.
         """
         return max(self.timing.renew_s, self.write_s + RETRY_S)
 

@@ -38,7 +38,12 @@ from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR, reply_command
 
 @dataclass(frozen=True)
 class SentinelAddresses:
-    """The cached addresses of the Sentinels, and `secure`, which returns a host's TLS setup or None for plaintext."""
+    """The means to reach a Sentinel by its host name.
+
+    Attributes:
+        secure: A function that returns the TLS setup for a host, or None for plaintext.
+        dns: The cache of IP addresses.
+    """
 
     secure: Callable[[str], TlsHandshake | None] = lambda _: None
     dns: DnsCache = field(default_factory=DnsCache)
@@ -57,12 +62,12 @@ class SentinelQuorum:
 
     @cached_property
     def monitoring(self) -> Mapping[Address, Monitored]:
-        """Return the view of the primary of each Sentinel that monitors the name."""
+        """Return each Sentinel's record of the primary. Sentinels that do not monitor this group are omitted."""
         return {at: reply.monitored for at, reply in self.replies.items() if reply.monitored is not None}
 
     @property
     def has_majority(self) -> bool:
-        """Return whether a majority monitors the name and answered, so that no newer election can have been missed."""
+        """Return whether a majority has replied and monitors this group. Fewer replies could miss an election."""
         size = self.size or 1 + max((view.other_sentinels for view in self.monitoring.values()), default=0)
         return len(self.monitoring) >= majority(size)
 
@@ -102,7 +107,10 @@ class SentinelQuorum:
 
     @property
     def selected_host(self) -> str | None:
-        """Return the replica that is being promoted, if exactly one Sentinel leads a failover of the newest primary."""
+        """Return the host of the replica that is being promoted.
+
+        Returns None unless exactly one Sentinel leads a failover, and that Sentinel has the newest config epoch.
+        """
         leaders = [at for at, view in self.monitoring.items() if view.failing_over]
         if len(leaders) != 1 or self.monitoring[leaders[0]].config_epoch != self.epoch:
             return None
@@ -203,7 +211,8 @@ def copy_passwords(link: ServerConnection, name: str, hashes: Collection[str]) -
         return
     wanted = set(hashes) - (accepted - copied_hashes(listed))
     outdated = recorded - wanted
-    # A copy is recorded before it is added, and until it has been removed.
+    # The user `record` lists the hashes that this instance has copied to `default`. A hash enters that list first and
+    # leaves it last, so that an interruption never leaves `default` with an untracked password.
     changes = (
         (record, "#", wanted - recorded),
         (DEFAULT, "#", wanted - accepted),
@@ -232,7 +241,7 @@ STUCK_AFTER_S = 2.0
 A replica that was promoted just before it died would have been reported by then.
 """
 ABORT_TIMEOUT_MS = 1500
-"""The temporary `failover-timeout` that aborts a failover begun `STUCK_AFTER_S` ago.
+"""The temporary `failover-timeout`. It is below `STUCK_AFTER_S`, so the stuck failover times out at once.
 
 No new failover starts for twice this time, which is long enough to restore the setting.
 """
@@ -249,9 +258,12 @@ class StuckFailovers:
     """The commands that abort a stuck Sentinel failover or start an overdue one. Each method is for a single thread.
 
     Sentinels abort a failover only after `failoverTimeout`, and retry only after twice that time. The agent shortens
-    both waits, which matters when all servers die at once. A Sentinel may select a replica that dies at the same moment
-    and wait for it, while the primary is ready to restart but must not. Or it may find no running replica just before
-    the replicas return. The Sentinels still decide whether the primary is down and which replica to promote.
+    both waits, which matters when all servers die at once:
+
+    - A Sentinel may select a replica that has just died, and wait for it. The primary must not restart meanwhile.
+    - A Sentinel may find no running replica and give up, just before the replicas return.
+
+    The Sentinels still decide whether the primary is down and which replica to promote.
     """
 
     def __init__(self, connect: Connect, log: Log, now: Callable[[], float] = time.monotonic) -> None:
@@ -285,8 +297,8 @@ class StuckFailovers:
         """Run `SENTINEL FAILOVER` if the primary has been `o_down` for `OVERDUE_S` without a failover.
 
         A replica whose primary is down calls this after every query. `allowed` is checked immediately before the
-        command, because Sentinels flag a primary as down until their next `PING` and know nothing about the data on its
-        disk. Never raises.
+        command, because the Sentinels' flag is not enough. The primary may have returned since their last `PING`, or
+        may have newer data on its disk. Never raises.
         """
         agreed = [at for at, view in quorum.monitoring.items() if view.objectively_down]
         due = bool(agreed) and quorum.has_majority and not quorum.failing_over

@@ -1,4 +1,6 @@
-"""The forced failover after the primary's server has exited, which saves `down-after-milliseconds` (ADR 0016).
+"""The failover that a primary's agent requests as soon as its server has exited (ADR 0016).
+
+The Sentinels would first wait for `down-after-milliseconds`.
 
 `SENTINEL FAILOVER` skips both the failure detection and the election. It selects a replica by offsets that can be 10 s
 old, so it is sent only once the Sentinel has read the final offsets.
@@ -20,9 +22,9 @@ from valkeyctl.dataplane.sentinel.model import DEFAULT_INFO_PERIOD_MS, FAST_INFO
 from valkeyctl.dataplane.wait import Poll
 
 HEAD_START_S = 2.5
-"""Seconds that must remain until a Sentinel can start an election, which could promote a second replica.
+"""Minimum seconds between a forced failover and the earliest election that the Sentinels could start themselves.
 
-The Sentinels learn the result of a forced failover after about a second.
+Such an election could promote a second replica. The Sentinels need about a second to learn of the forced failover.
 """
 OFFSETS_TIMEOUT_S = 4.0
 """Seconds to wait for a Sentinel to read the final offsets."""
@@ -31,7 +33,10 @@ SET_INFO_PERIOD = ("SENTINEL", "DEBUG", "INFO-PERIOD")
 
 
 def needs_replacement(state: StartupState) -> bool:
-    """Return whether the exited server may be the primary, and a replica may have more than it would load. Pure."""
+    """Return whether a failover may keep more data than a restart of the exited server. Pure.
+
+    That requires that the server may be the primary, and that a replica may have newer data than the server's disk.
+    """
     me = state.me
     may_be_primary = state.reported_primary == me.member or not state.quorum.has_majority
     may_be_behind = bool(members_ahead(state)) or not _all_responded(state)
@@ -39,7 +44,10 @@ def needs_replacement(state: StartupState) -> bool:
 
 
 def obstacle(state: StartupState) -> str:
-    """Return why the failover must be left to the Sentinels, or "". A missing reply is no obstacle yet. Pure."""
+    """Return why the failover must be left to the Sentinels, or "". Pure.
+
+    A peer that has not replied is not a reason, because it may reply to the caller's next query.
+    """
     quorum = state.quorum
     if quorum.failing_over:
         return "a Sentinel has started one"
@@ -62,7 +70,7 @@ def selects_newest(state: StartupState, leader: Address, member_at: Callable[[st
         return False
     peers = state.peers.values()
     actual = {peer.member: peer.history.offset for peer in peers}
-    # It selects by offset among the connected replicas that have the best priority.
+    # The Sentinel selects by offset among the connected replicas that have the best priority.
     eligible = [one for one in state.quorum.replies[leader].replicas if one.priority and not one.flagged]
     best = min((one.priority for one in eligible), default=0)
     listed = {member_at(one.address.host): one.offset for one in eligible if one.priority == best}
@@ -85,7 +93,8 @@ def force_failover(sentinels: SentinelSet, member_at: Callable[[str], Member | N
     The server must not start meanwhile. An interrupted attempt leaves at most a shorter `INFO` interval, which the
     next reconcile restores.
     """
-    # On a saturated node, an observation takes half a second. So the Sentinel starts to read before the first one.
+    # Shorten the Sentinel's `INFO` interval before querying the peers. On a saturated node, those queries take half
+    # a second, and the Sentinel can read the offsets meanwhile.
     connected = _connect_to_leader(sentinels, sentinels.quorum) or _connect_to_leader(sentinels, sentinels.query())
     if connected is None:
         log.info("sentinels", "not requesting a failover: no Sentinel that monitors this instance responds")

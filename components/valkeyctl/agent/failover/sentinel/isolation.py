@@ -2,7 +2,9 @@
 
 A failover needs enough Sentinels and a replica. A primary that still reaches the Sentinels, or all other members,
 would learn of one. A primary that reaches neither demotes itself, and `SentinelMode` assigns its role afterward.
-Where the loss of one node or zone can have that effect, the API server decides instead (`tiebreak`).
+
+If one Kubernetes node or zone has most Sentinels, its loss would demote a healthy primary. With that placement, the
+primary also consults the API server (`tiebreak`).
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ MIN_ISOLATION_S = 3.0
 REPLY_MAX_AGE_S = 1.0
 """Seconds for which the replies to another thread's query to the Sentinels are reused."""
 TIMED_OUT_REPLY_MAX_AGE_S = 2.5
-"""The same once the server is isolated. Each query then lasts until its timeout, which would delay the demotion."""
+"""The longer limit once the server is isolated. A new query would run into its timeout, and delay the demotion."""
 MAX_LINK_DOWN_PERIODS = 10
 """Sentinel promotes no replica whose link was already down for this many times `down-after-milliseconds`."""
 SOURCE = "sentinels"
@@ -103,7 +105,11 @@ class IsolationFence:
             self._demote("they may promote a replica")
 
     def _break_tie(self, spec: SentinelConfig, began_at: float, *, is_overdue: bool) -> None:
-        """Demote the isolated server if the API server names a successor, or has been unreachable for as long."""
+        """Demote the isolated server if `-rw` selects another Pod, or if the API server stays unreachable too.
+
+        `began_at` is the start of this check. `is_overdue` means that the isolation has lasted `isolation_limit_s`.
+        The API server must be unreachable for the same duration.
+        """
         sent_at = self._clock.now()
         env = self._local.environment
         path = slice_path(env.namespace, primary_service_name(env.instance))
@@ -116,12 +122,12 @@ class IsolationFence:
                 self._demote("so is the API server")
             return
         self._without_api_since = None
-        # Right after a promotion, the Service still selects the predecessor.
+        # Wait until `is_overdue`, because `-rw` still selects the old primary just after this server's promotion.
         if is_overdue and selected and env.pod not in selected:
             self._demote(f"the primary Service selects {selected[0]}")
 
     def _record_full_syncs(self, state: ServerState) -> None:
-        """Record since when each replica has needed a full sync, through all of its failed attempts."""
+        """Record since when each replica has needed a full sync. A failed attempt does not reset that time."""
         if not state.is_primary:
             self._syncing_since.clear()
             return
@@ -152,12 +158,13 @@ class IsolationFence:
         return has_possible_successor(missing, self._group.peers.query(missing, PEER_TIMEOUT_S))
 
     def _missing_replicas(self, state: ServerState) -> set[Member]:
-        """Return the members that do not acknowledge the server's writes, or none if it needs no fencing."""
+        """Return the members that do not acknowledge the server's writes. Empty if fencing does not apply now."""
         desired = self._group.desired
         current = desired.current
         is_monitored = current is not None and current.formed and not desired.has_source
         accepts_writes = state.is_primary and not state.failing_over
-        # If all Pods are deleted at once, the preStop hook waits for a new replica, which can sync only from a primary.
+        # Never demote during the preStop hook. If all Pods are deleted at once, the hook waits for a new replica to
+        # copy the data, and a demoted server would refuse that sync.
         if not is_monitored or not accepts_writes or self._local.in_prestop.is_set():
             return set()
         return set(desired.others) - in_sync_replicas(state, desired.member_at, max_lag_s=ACK_OVERDUE_S).keys()

@@ -75,7 +75,7 @@ class SentinelMode(FailoverMode):
 
     @property
     def primary(self) -> Member | None:
-        """Return the primary that a majority-backed query last reported, or None if that is unknown or stale.
+        """Return the primary that the Sentinels last reported. None if no majority replied, or the report has expired.
 
         A report expires after `REPLY_EXPIRY_S` unless the local server's state still matches it.
 
@@ -111,8 +111,8 @@ class SentinelMode(FailoverMode):
             return reported == own
         if self._succeeds_exited_primary(quorum):
             return True
-        # Query the reported primary whether it now follows this server. The local replica list is not proof: a server
-        # that was frozen still lists replicas that have left it.
+        # Check with the reported primary's agent that it now replicates this server. The local list of replicas is not
+        # proof, because a server that was frozen still lists replicas that have left it.
         status = self._group.peers.query([reported], PEER_TIMEOUT_S).get(reported)
         return status is not None and status.linked and status.upstream == own
 
@@ -144,7 +144,7 @@ class SentinelMode(FailoverMode):
             force_failover(self.sentinels, self._desired.member_at, self._local.log)
 
     def before_agent_exit(self) -> None:
-        """In a force-deleted Pod, stay until the switchover or the forced failover has replaced the local primary."""
+        """If a primary's Pod was force-deleted, delay the agent's exit until the Sentinels stop reporting it."""
         if self._local.pod_deleted.is_set() and self._group.last_upstream is None:
             Poll("a successor", SUCCESSOR_TIMEOUT_S, FAST_POLL_S).until(
                 lambda: self.sentinels.reported_primary(self.sentinels.query()) != self._env.member
@@ -253,7 +253,7 @@ class SentinelMode(FailoverMode):
         return SLOW_POLL_S if steady else FAST_POLL_S
 
     def _succeeds_exited_primary(self, quorum: SentinelQuorum) -> bool:
-        """Return whether a Sentinel has selected the local server to replace a primary whose restart is held."""
+        """Return whether a Sentinel has selected the local server to replace a primary that has exited."""
         reported = self._desired.member_at(quorum.certain_host)
         if reported is None or self._desired.member_at(quorum.selected_host) != self._env.member:
             return False
@@ -265,7 +265,10 @@ class SentinelMode(FailoverMode):
         return 0.0 if self._unsettled_since is None else time.monotonic() - self._unsettled_since
 
     def _query_if_due(self, pause_s: float) -> SentinelQuorum | None:
-        """Query the Sentinels if this thread last did `pause_s` ago (`SLOW_POLL_S` in a long change); else None."""
+        """Query the Sentinels, or return None if this thread's last query was less than `pause_s` seconds ago.
+
+        Once a change has lasted `BACKOFF_AFTER_S`, `SLOW_POLL_S` replaces `pause_s`.
+        """
         interval_s = pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S
         if time.monotonic() - self._polled_at < interval_s:
             return None
@@ -303,7 +306,7 @@ class SentinelMode(FailoverMode):
         env = self._env
         upstream = server.upstream
         reported = self.sentinels.reported_primary(quorum)
-        # The target of a switchover from this server may be lost together with its agent.
+        # If the target of a switchover dies, its agent aborts the failover. If its whole Pod is lost, this agent must.
         self._abort_if_stuck(quorum, stuck=reported == env.member and quorum.selected_is_down)
         if not quorum.has_majority or quorum.failing_over or reported is None or upstream is None:
             return
@@ -312,8 +315,8 @@ class SentinelMode(FailoverMode):
                 self._replicate(reported, f"replicating from {reported}: the Sentinels report it as the primary")
             return
         if upstream != NO_PRIMARY:
-            # The server was pointed at a member, so either that command or the Sentinels' reply is about to be
-            # outdated.
+            # The Sentinels report this server as the primary, but it was told to replicate another member. A role
+            # change is in progress, so wait for its result.
             return
         decision, with_silent = (start_as(state) for state in self._query_peers(quorum, waited_s))
         if isinstance(decision, StartAs) and decision.writable:
@@ -382,12 +385,19 @@ class SentinelMode(FailoverMode):
         return bool(external) and self._env.member not in external
 
     def _announces_own_address(self, server: ServerState) -> bool:
-        """Return whether the server may attach to a primary without the Sentinels learning a second address for it."""
+        """Return whether the server announces its external address, or needs none.
+
+        It must not attach to a primary before that. The Sentinels would list it twice, once under each address.
+        """
         external = self._desired.external.get(self._env.member)
         return not self._lacks_external_address if external is None else server.announced_host == external.host
 
     def _query_peers(self, quorum: SentinelQuorum, waited_s: float) -> tuple[StartupState, StartupState]:
-        """Query the peers and return two states: with their replies only, and with recently loading peers added."""
+        """Query the peers, and return two versions of the state. A promotion must be allowed in both.
+
+        The first has only the peers that replied. The second adds those that were recently loading their data and did
+        not reply, because they still have that data.
+        """
         statuses = self._group.peer_statuses()
         current = self.sentinels.startup_state(self._reporter.current_or_placeholder(), statuses, waited_s, quorum)
         return current, replace(current, peers=self._recent.with_cached(statuses))

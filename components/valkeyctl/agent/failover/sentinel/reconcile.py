@@ -1,4 +1,4 @@
-"""An agent's reconciler of the Sentinels, which also switches over through them."""
+"""The setup of the Sentinels' reconciler in an agent. Both the reconcile loop and the switchover use it."""
 
 from __future__ import annotations
 

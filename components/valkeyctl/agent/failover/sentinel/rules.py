@@ -82,14 +82,18 @@ def start_as(state: StartupState) -> StartAs | DelayStart:
 
 
 def _died_after_selection(state: StartupState) -> bool:
-    """Return whether a Sentinel waits for this stopped server. It does not check the replica's priority again."""
+    """Return whether this server stopped after a Sentinel had selected it for promotion.
+
+    That Sentinel would promote it as soon as it restarts, even if it is empty and has `replica-priority 0`.
+    """
     return state.selected == state.me.member != state.reported_primary and not state.me.running
 
 
 def is_failover_stuck(state: StartupState) -> bool:
-    """Return whether the Sentinels are failing over to this stopped member, or from it while no server is running.
+    """Return whether a failover waits for a replica that has died. The Sentinels would wait until `failoverTimeout`.
 
-    They selected a replica that died at that moment, and would wait for it until `failoverTimeout`.
+    An agent can be sure of that in two cases. Either its own server is that replica, or its server is the old primary
+    and no other server is running.
     """
     others = set(state.members) - {state.me.member}
     none_running = (
@@ -117,8 +121,9 @@ def may_replace(state: StartupState) -> bool:
 def _promotion_delay_s(state: StartupState) -> float:
     """Return the seconds to wait before promoting this replica, so that a peer with newer data can go first.
 
-    A synced replica defers only to the primary. One that has not synced since it started has data of unknown age and
-    defers to all members; if its data is usable, the statuses of a majority are enough.
+    A replica that has synced waits only for the primary. A replica that has not synced since its start has data of
+    unknown age, so it waits for any member that may have newer data. If it has loaded a complete dataset, the statuses
+    of a majority of the members end that wait.
     """
     ranking = CandidateRanking((state.me, *state.peers.values()))
     # `synced is False` means that the data is known to be stale, as when a full sync had begun.
@@ -136,7 +141,8 @@ def _promotion_delay_s(state: StartupState) -> float:
         return 0.0
     if unfinished:
         return state.timeouts.alive_s if state.persistent else state.timeouts.absent_s
-    # A new instance on retained volumes is not formed, so its startup gate has not waited for the last primary.
+    # A majority is enough only if the startup gate has waited for the last primary. The gate skips that wait in an
+    # instance that has never been Ready, although such an instance can have data on retained volumes.
     return 0.0 if state.formed and answered >= majority(expected) else state.timeouts.stuck_s
 
 
@@ -146,7 +152,7 @@ def _comes_first(state: StartupState, ranking: CandidateRanking, member: Member,
     if status.stopping and has_synced:
         return False
     if member == state.reported_primary:
-        # One that serves as a replica is waiting for the member that is ahead of it.
+        # The reported primary may run as a replica because this member has newer data. They must not both wait.
         has_claim = status.running or status.data.kind is not DataKind.NONE
         return status.server is ProcessState.LOADING or (has_claim and not ranking.is_ahead(state.me, status))
     return not has_synced and ranking.replica(status) > ranking.replica(state.me)
@@ -230,7 +236,8 @@ def _pending_failover(state: StartupState) -> tuple[float, str] | None:
         # first. Start without accepting writes until they do.
         return 0.0, "the Sentinels have not failed over but may still do so"
     if members_ahead(state):
-        # Outlast a split vote. A server that responds again would end the attempts to promote the newer copy.
+        # Stay down long enough for a second election after a split vote. If this server responded again, the
+        # Sentinels would stop trying to promote the replica with the newer data.
         until_s = max(until_s, state.timeouts.stuck_s)
     return until_s, "the Sentinels are about to fail over"
 

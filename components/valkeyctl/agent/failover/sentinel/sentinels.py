@@ -135,7 +135,7 @@ class SentinelSet:
         return self._env.sentinel_name if spec is None else spec.name
 
     def _passwords(self) -> tuple[bytes, ...]:
-        """Return the mounted password, followed by earlier ones, which Sentinels keep until `pulumi up` runs."""
+        """Return the passwords to try, the mounted one first. A Sentinel keeps an older one until `pulumi up` runs."""
         with suppress(OSError):
             mounted = (self._env.sentinel_secret / OPERATOR).read_bytes()
             with self._lock:
@@ -152,7 +152,11 @@ class SentinelSet:
 
 
 class SentinelUserSync:
-    """The loop that makes the local server accept the Sentinels' password, and the Sentinels that of applications."""
+    """The loop that keeps two passwords in sync between the local server and the Sentinels.
+
+    The server must accept the password with which the Sentinels monitor it. The Sentinels must accept the password of
+    the server's `default` user, so that applications need only one password.
+    """
 
     def __init__(self, local: LocalMember, sentinels: SentinelSet) -> None:
         self._local = local
