@@ -27,7 +27,13 @@ from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import Role, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiUnreachableError
-from valkeyctl.kube.records.desired_state import KEY, SourceConfig, desired_state_path, write_desired_state
+from valkeyctl.kube.records.desired_state import (
+    KEY,
+    ReplicationSection,
+    SourceConfig,
+    desired_state_path,
+    write_desired_state,
+)
 from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, write_finished, write_status
 from valkeyctl.operations.inputs.props import InstanceRef
 from valkeyctl.operations.observe.live_instance import find_group
@@ -307,3 +313,19 @@ def test_unreachable_api_server_blocks_deletion(fake: FakeApi) -> None:
     fake.close()
     with pytest.raises(ApiUnreachableError):
         run_guard(closed)
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_scale_in_switches_over_through_the_lease_although_the_status_was_deleted(
+    api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch, *, is_recreated: bool
+) -> None:
+    monkeypatch.setattr("valkeyctl.operations.observe.live_instance.dialer_of", Mock())
+    state = replace(group_state("o", "sessions", "replica", 1), replication=ReplicationSection(automatic_failover_s=5))
+    fake.put(f"{SETS}/sessions-s0", workload(0))
+    if is_recreated:
+        write_status(api, "valkey", "sessions", "o", InstanceStatus("Initializing"))
+    write_desired_state(api, "valkey", replace(state, formed=True))
+    assert departing_members(instance_ref(fake), 0) == [Member(0, 1)]
+    assert (group := find_group(instance_ref(fake)))
+    assert group.uses_lease
+    assert group.spec.formed

@@ -127,13 +127,15 @@ def find_group(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveGroup | None:
         return None
     dialer = dialer_of(ref, api)
     status = read_status(api, ref.namespace, ref.instance)
-    recorded = status.desired if status and status.desired else DesiredState(replicas=size - 1)
+    published = read_published_state(api, ref)
+    # If the status was deleted, only the published state shows that the Lease or the Sentinels choose the primary.
+    recorded = (status and status.desired) or published or DesiredState(replicas=size - 1)
     spec = replication_spec(recorded, ref.instance, status)
     # An agent could add a source to the status, and a standby needs no switchover.
-    if published := read_published_state(api, ref):
+    if published is not None:
         spec = replace(spec, has_source=published.source is not None)
     members = GroupMembers(ref.namespace, ref.instance, size - 1, ref.port, recorded.cluster_domain, recorded.announced)
-    config = recorded_sentinels(status, ref)
+    config = trusted_sentinel_config(recorded.monitored_by, ref.namespace, ref.instance)
     return LiveGroup(
         api=api,
         ref=ref,
