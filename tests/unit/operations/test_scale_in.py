@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
@@ -14,6 +14,8 @@ from tests.unit.dataplane.cluster.views import formed
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.sentinel.model import SentinelView, sentinel
+from valkeyctl.dataplane.view import Unreachable
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.primary.sentinel import SentinelStrategy
 from valkeyctl.operations.steps.rollout.execute import EXTRA_SWITCHOVER_S
@@ -64,3 +66,19 @@ def test_scale_in_must_leave_a_good_copy(
     with nullcontext() if replicas else pytest.raises(BlockedError, match=f"s0-0 {cause}"):
         scale_in.move_primaries(Mock(instance="t"), replicas, Mock(), is_cluster=True)
     assert move.called is bool(replicas)
+
+
+@pytest.mark.parametrize(("responding", "is_direct"), [(0, False), (1, False), (2, True), (3, True)])
+def test_switchover_bypasses_the_sentinels_only_if_a_majority_knows_no_server(
+    monkeypatch: pytest.MonkeyPatch, responding: int, *, is_direct: bool
+) -> None:
+    members = [sentinel(ordinal) for ordinal in range(3)]
+    outcomes = {member: Mock(Unreachable) for member in members}
+    outcomes |= {member: Mock(SentinelView, knows_servers=False) for member in members[:responding]}
+    monkeypatch.setattr(DnsExpiry, "wait", Mock())
+    monkeypatch.setattr(SentinelStrategy, "_query_sentinels", Mock(return_value=outcomes))
+    monkeypatch.setattr(SentinelStrategy, "_run_until", Mock())
+    loop = Mock()
+    work = SimpleNamespace(spec=SimpleNamespace(sentinels=3))
+    SentinelStrategy(cast("Any", work)).switch_over(Member(0, 0), Member(0, 1), loop)
+    assert loop.reconcile.called is is_direct

@@ -23,12 +23,14 @@ from valkeyctl.dataplane.sentinel.model import (
     SentinelSpec,
     SentinelsView,
     SentinelView,
+    majority,
 )
 from valkeyctl.dataplane.sentinel.observe import query_sentinels
 from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, SentinelState, primary_reported_by
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.sentinel.steps import StopMonitoring
+from valkeyctl.dataplane.view import Unreachable
 from valkeyctl.kube.replication import with_sentinel_primary
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.primary.switchover import (
@@ -101,7 +103,7 @@ class SentinelStrategy(SwitchoverStrategy):
         group = loop.group
         if group.spec.formed and not group.spec.external:  # The Sentinels send clients to the target's host name.
             DnsExpiry(loop.deadline).wait(group.discovery, [to], loop.operation)
-        if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._query_sentinels().values()):
+        if not self._may_fail_over():
             self._bypassed = True
             try:
                 super().switch_over(to, current, loop)
@@ -113,6 +115,17 @@ class SentinelStrategy(SwitchoverStrategy):
         # Sentinels rank by priority before offset, so a later failover would pass over the replica with the most data.
         with suppress(errors.DeadlineExceededError, errors.BlockedError):  # The end of the update tries again.
             self._run_until(_has_default_priorities, to, loop, _ANNOUNCE_TIMEOUT_S)
+
+    def _may_fail_over(self) -> bool:
+        """Return whether the Sentinels could react to a direct switchover with a failover of their own.
+
+        Sentinels that do not respond to this process may still monitor the servers. A failover needs a majority.
+        """
+        outcomes = self._query_sentinels().values()
+        if any(isinstance(outcome, SentinelView) and outcome.knows_servers for outcome in outcomes):
+            return True
+        unreachable = sum(isinstance(outcome, Unreachable) for outcome in outcomes)
+        return unreachable >= majority(self.work.spec.sentinels)
 
     def _announce_primary(self, primary: Member, loop: GroupLoop) -> None:
         """Make the Sentinels monitor a primary that was promoted without them. Starting members query them for it.
