@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.fake_api import DISCOVERY, FakeApi
 from tests.unit.kube.ownership import owned
 from tests.unit.kube.pod_builders import pod, store, terminating, workload
 from valkeyctl.dataplane.connection.client import Credentials
@@ -367,3 +367,18 @@ def test_owned_namespace_is_kept_if_api_server_is_busy(
     with pytest.raises(ApiBusyError):
         delete_namespace(api, "valkey", OWNER, SILENT, wait_s=0)
     assert NAMESPACE in fake.objects
+
+
+@pytest.mark.parametrize(
+    ("group", "status", "is_kept"),
+    [("snapshot.storage.k8s.io", 503, True), ("snapshot.storage.k8s.io", 404, False), ("metrics.k8s.io", 503, False)],
+)
+def test_owned_namespace_is_kept_if_an_unavailable_api_may_have_objects_in_it(
+    api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch, group: str, status: int, *, is_kept: bool
+) -> None:
+    monkeypatch.setattr(namespaces, "_LIST_RETRY_S", 0.0)
+    monkeypatch.setitem(DISCOVERY, f"{group}/v1", [])
+    fake.put(NAMESPACE, owned(OWNER))
+    fake.fault = lambda _method, path: status if group in path else None
+    assert (group in delete_namespace(api, "valkey", OWNER, SILENT)) is is_kept
+    assert (NAMESPACE in fake.objects) is is_kept

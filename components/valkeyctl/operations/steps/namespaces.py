@@ -53,6 +53,10 @@ _IGNORED = frozenset(
 )
 
 
+class ApiGroupUnavailableError(ApiError):
+    """The kinds of an API group cannot be read, so a namespace may have unknown objects, such as VolumeSnapshots."""
+
+
 def ensure_namespace(
     api: Api,
     name: str,
@@ -104,7 +108,7 @@ def delete_namespace(api: Api, name: str, owner: str, operation: Operation, wait
     if not terminating(existing):
         try:
             blockers = contents(api.with_retries(_LIST_RETRY_S), name, owner)
-        except ApiForbiddenError as error:
+        except (ApiForbiddenError, ApiGroupUnavailableError) as error:
             return f"kept namespace {name}: cannot list its contents ({error.problem})"
         if blockers:
             return f"kept namespace {name}: it still contains {join_names(blockers)}"
@@ -141,7 +145,8 @@ def _wait_gone(api: Api, name: str, wait_s: float, operation: Operation) -> str:
 def contents(api: Api, namespace: str, owner: str) -> list[str]:
     """Return "kind name" for each object in the namespace, except controller-created and transient objects.
 
-    Raises ApiForbiddenError if a kind cannot be listed, because the namespace then cannot be shown to be empty.
+    Raises ApiForbiddenError or ApiGroupUnavailableError if a kind cannot be listed, because the namespace then cannot
+    be shown to be empty.
     """
 
     def listed(kind: tuple[str, str, str]) -> list[str]:
@@ -175,10 +180,14 @@ def _namespaced_kinds(api: Api) -> Iterable[tuple[str, str, str]]:
         root = f"/api/{version}" if version == "v1" else f"/apis/{version}"
         try:
             resources = api.get(root).get("resources") or []
-        except ApiError:
-            if "." not in version.partition("/")[0]:  # Core groups (v1, apps, batch), which include PVCs.
+        except ApiError as error:
+            group = version.partition("/")[0]
+            if "." not in group:  # Core groups (v1, apps, batch), which include PVCs.
                 raise
-            continue  # An unavailable aggregated API cannot be queried.
+            # The metrics APIs are often unavailable, and store no objects.
+            if isinstance(error, ApiNotFoundError) or group.endswith("metrics.k8s.io"):
+                continue
+            raise ApiGroupUnavailableError(f"the API {version} is unavailable", cause=error.cause) from error
         for resource in resources:
             verbs = set(resource.get("verbs") or [])
             plain = "/" not in str(resource["name"]) and resource.get("kind") not in _IGNORED_KINDS
