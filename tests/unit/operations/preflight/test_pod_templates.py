@@ -6,6 +6,7 @@ The messages are those of a real API server.
 import json
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,7 +14,9 @@ from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import storage_inputs
 from tests.unit.providers.requests import first_request
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, instance_labels
+from valkeyctl.operations.apply.preparation import sequence
 from valkeyctl.operations.apply.preparation.objects import delete_replaced_budgets
 from valkeyctl.operations.check.pod_templates import PodRejectedError
 from valkeyctl.providers.preflight import PreflightProvider
@@ -176,3 +179,17 @@ def test_only_overlapping_budgets_are_deleted_early(
         fake.put(f"{budgets}/{name}", {"metadata": {"annotations": {OWNER_ANNOTATION: news["owner"]}}})
     delete_replaced_budgets(change(olds, news))
     assert [path.rpartition("/")[2] for path in fake.objects if path.startswith(budgets)] == kept
+
+
+@pytest.mark.parametrize("step", ["dry_run_config", "run_trials", "prepare_scale_in", "pause_or_resume"])
+def test_refused_update_keeps_the_previous_budget(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+    news = storage_inputs(fake, 1)
+    olds = news | {"objects": [{"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "name": "sessions"}]}
+    budget = "/apis/policy/v1/namespaces/valkey/poddisruptionbudgets/sessions"
+    fake.put(budget, {"metadata": {"annotations": {OWNER_ANNOTATION: news["owner"]}}})
+    monkeypatch.setattr(sequence, step, Mock(side_effect=[BlockedError("refused"), None]))
+    with pytest.raises(BlockedError):
+        sequence.prepare_update(change(olds, news))
+    assert budget in fake.objects
+    sequence.prepare_update(change(olds, news))
+    assert budget not in fake.objects

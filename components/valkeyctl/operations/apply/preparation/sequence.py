@@ -41,7 +41,6 @@ def prepare_update(change: Change) -> None:
     objects.retain_deleted_volumes(change)
     objects.wait_for_terminating(change)
     objects.update_added_metadata(change)
-    objects.delete_replaced_budgets(change)
 
     dry_run_config(change)
     dry_run_sentinel_image(change)
@@ -57,3 +56,5 @@ def prepare_update(change: Change) -> None:
     if change.new.has_servers:
         pause_or_resume(change)
         secret_distribution.release(change)
+    # This comes last, so that an update that is refused above leaves the Pods with their PodDisruptionBudget.
+    objects.delete_replaced_budgets(change)
