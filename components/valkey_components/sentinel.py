@@ -199,6 +199,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             namespace=as_field(args.namespace),
             instance=name,
             architecture=SENTINEL,
+            replicas=args.replicas,
             timeout_s=TIMEOUT_S,
             pod_templates=field(lambda: (PodTemplate(name, self._pods.key, self._template()),)),
             start=field(lambda: None if is_supported_release(args.server_image) else StartInputs(args.server_image)),

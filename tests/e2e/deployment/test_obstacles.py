@@ -1,15 +1,18 @@
-"""First updates that cannot finish because of a quota, and updates of one instance that run at the same time."""
+"""Updates that a quota stops, and updates of one instance that run at the same time."""
 
 import re
 
-from tests.e2e.harness import probe
+from dev.bench.resize import resources
+from tests.e2e.harness import probe, replication
 from tests.e2e.harness.kills import nth
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.processes import all_processes, command_line, session_of
 from tests.e2e.harness.program import PROVIDER, Running
-from tests.e2e.harness.quota import allow_pods, remove_quota
+from tests.e2e.harness.quota import NAME, allow, allow_pods, remove_quota
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.journeys.steps import TIMEOUT_S, assert_refused
+from valkeyctl.dataplane.memory_budget import MIB
+from valkeyctl.kube.api.quantity import quantity
 
 
 def providers(running: Running) -> list[int]:
@@ -49,6 +52,46 @@ def test_quota_blocks_one_pod(sandbox: Sandbox, kube: Kube) -> None:
     stack.merge(INSTANCE, shards=1, replicas=2)
     assert f"{INSTANCE}-s1 to 0: its shard is drained" in stack.up().output
     probe.assert_ready(kube, namespace, INSTANCE, shards=1, replicas=2)
+
+
+def test_update_beyond_a_quota_leaves_every_pod_running(sandbox: Sandbox, kube: Kube) -> None:
+    names = ("cache", "orders")
+    namespace = sandbox.namespace
+    stack = sandbox.stack()
+    volumes = {"size": "256Mi", "reclaimPolicy": "Delete"}
+    spec = replication.small(replication.REPLICA, replicas=1, resources=resources(64), persistence=volumes)
+    stack.configure({name: dict(spec) for name in names})
+    stack.up()
+
+    def server_pods() -> set[str]:
+        pods = (pod["metadata"] for pod in kube.items("pods", namespace))
+        return {pod["uid"] for pod in pods if "-s0-" in pod["name"] and "deletionTimestamp" not in pod}
+
+    original = server_pods()
+    stack.merge("cache", replicas=3)
+    for key in ("pods", "local-path.storageclass.storage.k8s.io/persistentvolumeclaims"):
+        allow(kube, namespace, {key: "5"})
+        assert_refused(stack.up(expect=None), "nothing was changed", f"needs 6 {key}")
+        assert [workload["spec"]["replicas"] for workload in kube.items("statefulsets", namespace)] == [2, 2]
+        kube.delete("resourcequotas", namespace, NAME)
+    stack.merge("cache", replicas=1)
+
+    # Each instance grows by 128Mi. The quota has room for three of the four resizes.
+    allow(kube, namespace, {"requests.memory": "1Ti"})
+    used = quantity((kube.get("resourcequotas", namespace, NAME) or {})["status"]["used"]["requests.memory"])
+    kube.delete("resourcequotas", namespace, NAME)
+    allow(kube, namespace, {"requests.memory": str(used + 192 * MIB)})
+    for name in names:
+        stack.merge(name, resources=resources(128))
+    for _ in range(2):  # The second update finds the quota full from the start.
+        assert_refused(stack.up(expect=None), "cannot resize Pod", "exceeded quota")
+        assert server_pods() == original
+
+    kube.delete("resourcequotas", namespace, NAME)
+    allow(kube, namespace, {"requests.memory": str(used + 256 * MIB)})
+    stack.up()
+    assert server_pods() == original
+    stack.run("preview", "--expect-no-changes")
 
 
 def test_racing_first_ups_form_one_cluster(sandbox: Sandbox, kube: Kube) -> None:

@@ -7,25 +7,26 @@ NAME = "few"
 
 def allow_pods(kube: Kube, namespace: str, pods: int) -> None:
     """Limit the namespace to `pods` Pods, and wait until the quota is enforced."""
-    _allow(kube, namespace, {"pods": str(pods)})
+    allow(kube, namespace, {"pods": str(pods)})
 
 
 def allow_cpu_requests(kube: Kube, namespace: str, amount: str) -> None:
     """Limit the CPU requests of all Pods in the namespace, and wait until the quota is enforced."""
-    _allow(kube, namespace, {"requests.cpu": amount})
+    allow(kube, namespace, {"requests.cpu": amount})
 
 
 def allow_memory_requests(kube: Kube, namespace: str, amount: str) -> None:
     """Limit the memory requests of all Pods in the namespace, and wait until the quota is enforced."""
-    _allow(kube, namespace, {"requests.memory": amount})
+    allow(kube, namespace, {"requests.memory": amount})
 
 
 def require_cpu_limits(kube: Kube, namespace: str) -> None:
     """Reject new Pods with a container that has no CPU limit, and wait until the quota is enforced."""
-    _allow(kube, namespace, {"limits.cpu": "100"})
+    allow(kube, namespace, {"limits.cpu": "100"})
 
 
-def _allow(kube: Kube, namespace: str, hard: dict[str, str]) -> None:
+def allow(kube: Kube, namespace: str, hard: dict[str, str]) -> None:
+    """Create a quota with the limits `hard`, and wait until it is enforced."""
     kube.create("resourcequotas", namespace, {"metadata": {"name": NAME}, "spec": {"hard": hard}})
 
     def is_enforced() -> bool:

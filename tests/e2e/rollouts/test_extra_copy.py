@@ -74,5 +74,5 @@ def test_full_quota_causes_a_warning(deployment: Deployment[Any], kube: Kube) ->
     stack.merge("cache", restart="quota")
     output = stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
     assert "without an extra copy" in output
-    assert "exceeded quota" in output
+    assert "pods, and the quota allows" in output
     assert_complete(deployment)

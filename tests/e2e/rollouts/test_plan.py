@@ -6,7 +6,7 @@ from typing import Any
 from tests.e2e.harness import probe, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.quota import allow_memory_requests
+from tests.e2e.harness.quota import allow_cpu_requests, allow_memory_requests
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.harness.stages import assert_ran_as_previewed
 
@@ -66,17 +66,16 @@ def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> 
     assert not re.search("stages:|may be replaced", stack.run("preview").log.diagnostics())
 
 
-def test_extra_copy_gives_way_under_a_quota_that_the_plan_cannot_evaluate(sandbox: Sandbox, kube: Kube) -> None:
+def test_extra_copy_gives_way_under_a_quota_that_appears_during_the_rollout(sandbox: Sandbox, kube: Kube) -> None:
     """Each agent requests 50m, so the quota fits one old Pod and two new ones."""
     spec = replication.small(replication.REPLICA, replicas=1)
     stack = sandbox.stack(config=spec)
     stack.up()
-    scope = {"matchExpressions": [{"scopeName": "NotTerminating", "operator": "Exists"}]}
-    quota = {"hard": {"requests.cpu": "500m"}, "scopeSelector": scope}
-    kube.create("resourcequotas", stack.namespace, {"metadata": {"name": "scoped"}, "spec": quota})
     larger = {**spec["resources"], "requests": {"cpu": "150m", "memory": "32Mi"}}
     stack.merge(INSTANCE, resources=larger, restart="now")
-    output = stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
-    assert "added temporary replica s0-2" in output
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(lambda mark: "added temporary replica s0-2" in mark)
+    allow_cpu_requests(kube, stack.namespace, "500m")
+    output = stack.finish(running, timeout_s=ROLLOUT_TIMEOUT_S).output
     assert "exceeded quota" in output
     assert kube.get("pods", stack.namespace, f"{INSTANCE}-s0-2") is None

@@ -75,11 +75,17 @@ class LargeCluster(Rollout[Spec, View, Action]):
         monkeypatch.setattr(evict, "delete_pod", self._delete)
         self.deadline = deadline.Deadline.after(TIMEOUT_S)
         session = SimpleNamespace(
-            discovery=Mock(),
+            discovery=Mock(api=Mock(items=Mock(return_value=[])), namespace="valkey"),
             api=Mock(find=self._find_pod),
             ref=InstanceRef("valkey", "t", "owner"),
             desired=SimpleNamespace(
-                volumes=None, temporary_members=(), extra_members=(), has_extra_copy=False, announces_pod_names=False
+                members=SPEC.members,
+                extra_copy=None,
+                volumes=None,
+                temporary_members=(),
+                extra_members=(),
+                has_extra_copy=False,
+                announces_pod_names=False,
             ),
             spec=SPEC,
             members=SPEC.members,

@@ -37,8 +37,10 @@ from valkeyctl.operations.observe.limits import read_limits
 from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.observe.resize import ResizePlan, in_rounds, plan_resize
 from valkeyctl.operations.observe.servers import ServerMemory
+from valkeyctl.operations.plan.rollout_model import Replace
 from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.steps.memory import resize as execute
+from valkeyctl.operations.steps.rollout.evict import PodReplacer
 
 REVISIONS = "/apis/apps/v1/namespaces/valkey/controllerrevisions"
 REPLICA, PRIMARY = MEMBERS = Member(0, 1), Member(0, 0)
@@ -404,3 +406,52 @@ def test_transform_turns_a_resize_into_a_rollout_also_in_the_preview(world: Worl
     applied = observe_pods(desired, world.discovery, PendingWrites(), surge=0, formed=True).state
     assert previewed.resizable == applied.resizable == set(() if transformed else MEMBERS)
     assert not any(was_foreseen(state, "base+128") for state in applied.pods), "a surge must check its PVCs itself"
+
+
+def limit_quota(world: World, hard_mib: int) -> None:
+    """Refuse each resize that takes the members' memory limits above `hard_mib`, as a ResourceQuota does."""
+
+    def limit_mib(manifest: Object) -> int:
+        return int(server_container(manifest)["resources"]["limits"]["memory"].removesuffix("Mi"))
+
+    def admit(old: Object, new: Object) -> str:
+        growth = limit_mib(new) - limit_mib(old)
+        used = sum(limit_mib(world.manifest(member)) for member in MEMBERS)
+        return "exceeded quota: team" if growth > 0 and used + growth > hard_mib else ""
+
+    world.fake.admission = admit
+
+
+@pytest.mark.parametrize("hard_mib", [512, 768], ids=["first Pod", "second Pod"])
+@pytest.mark.parametrize("next_limit", [256, 512], ids=["reverted", "resumed"])
+def test_resize_that_a_quota_refuses_stops_the_update(world: World, hard_mib: int, next_limit: int) -> None:
+    limit_quota(world, hard_mib)
+    with pytest.raises(BlockedError, match="exceeded quota: team"):
+        world.update(512)
+    assert observe(world, 512)[0] == ["resize Pods", "reconcile"], "the next update replaces no Pod either"
+    limit_quota(world, 2 * next_limit)
+    world.update(next_limit)
+    assert (world.outdated(), world.warnings) == (set(), [])
+
+
+def test_update_continues_if_a_departing_pod_has_the_quota_of_a_resize(world: World) -> None:
+    world.create_pod(Member(0, 2))
+    limit_quota(world, 512)
+    world.update(512)
+    assert world.outdated() == set(MEMBERS)
+
+
+def test_pod_is_evicted_only_if_the_rest_of_the_rollout_fits_the_quota(world: World) -> None:
+    world.declare(512)
+    desired = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, workload_revision=world.revision)
+    discovery = world.discovery
+    session = Mock(desired=desired, ref=desired.ref, api=discovery.api, discovery=discovery, members=MEMBERS)
+    replacer = PodReplacer(session, world, Mock(), Mock())
+    replacer.refresh()
+    status = {"hard": {"limits.memory": "1023Mi"}, "used": {"limits.memory": "512Mi"}}
+    world.fake.put("/api/v1/namespaces/valkey/resourcequotas/team", {"spec": {}, "status": status})
+    with pytest.raises(BlockedError, match="needs 1024Mi"):
+        replacer.replace(Replace((REPLICA,)))
+    assert all(state.exists for state in world.pods())
+    status["hard"]["limits.memory"] = "1Gi"
+    assert replacer.replace(Replace((REPLICA,)))

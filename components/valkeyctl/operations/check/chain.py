@@ -96,7 +96,7 @@ SAFETY_CHECKS = (
     Check(storage.warn_of_missing_classes, CHECK),
     Check(pod_templates.check_pod_templates, CHECK),
     Check(pod_templates.require_priority_classes, CREATE | UPDATE),
-    Check(quota.refuse_growth_beyond_quota, CHECK, needs_servers=True),
+    Check(quota.refuse_growth_beyond_quota, CHECK),
 )
 
 

@@ -124,7 +124,7 @@ def _plan_spec_changes(change: Change) -> list[VolumePlan]:
             continue
         storage_class = after.storage_class or None
         if storage_class is None and after.size and not same_class:
-            storage_class = _default_class(new, after)
+            storage_class = default_class(new, after)
         outdated = [claim for claim in claims if _is_outdated(claim, after.size, storage_class, pods)]
         plans.append(VolumePlan(where, new.has_servers and not for_sentinels, before, after, claims, outdated, pods))
     return plans
@@ -161,7 +161,7 @@ def _read_group(change: Change, *, for_sentinels: bool) -> tuple[list[Claim], di
     return claims, {claim_name(pod["metadata"]["name"]): has_claim(pod) for pod in discovery.pods()}
 
 
-def _default_class(new: PreflightInputs, storage: Storage) -> str | None:
+def default_class(new: PreflightInputs, storage: Storage) -> str | None:
     """Return the StorageClass that admission gives a new PVC, or None. Unlike a list, this needs no ClusterRole."""
     claim = {"metadata": {"generateName": f"{new.instance}-"}, "spec": storage.claim_spec()}
     return new.api.create(f"{claims_path(new.namespace)}?dryRun=All", claim)["spec"].get("storageClassName")

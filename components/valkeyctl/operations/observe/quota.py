@@ -1,4 +1,4 @@
-"""The room in the ResourceQuotas for the last Pod of an update, and not only for the first (ADR 32).
+"""The room that an update needs in the ResourceQuotas, from its first Pod to its last (ADR 32).
 
 A rollout evicts a Pod before Kubernetes admits its successor. Neither a dry run nor a trial Pod shows whether that will
 succeed, because the quota still counts the Pods that the rollout replaces.
@@ -7,21 +7,32 @@ succeed, because the quota still counts the Pods that the rollout replaces.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass
 from fractions import Fraction
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from valkeyctl.dataplane.memory_budget import MIB
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.quantity import quantity
-from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery
+from valkeyctl.kube.pods.quota import QuotaLimit, as_admitted, read_quotas
+from valkeyctl.kube.pods.size import server_container
+from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
+from valkeyctl.kube.records.storage import Storage
+from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.observe.resize import read_original_template
 
-Usage = Mapping[tuple[str, str], Fraction]
-"""What one member counts toward a quota, by container and by a resource name such as `limits.memory`."""
-_VOLUME = ("", "requests.storage")
-#: The scopes that select the Pods of every instance. Quotas with other scopes are not checked.
-_SCOPES = {"NotTerminating", "NotBestEffort"}
+#: The remedy for an update that a quota stops after Pulumi has written the new Pod template.
+QUOTA_REMEDY = (
+    "Raise the quota or revert the change, and run `pulumi up` again. "
+    "Until then, the quota may reject a Pod that is recreated, for example in a drain."
+)
+_BYTE_RESOURCES = ("memory", "storage", "hugepages-")
 
 
 class Shortfall(NamedTuple):
@@ -31,60 +42,111 @@ class Shortfall(NamedTuple):
     cause: str
 
 
-def as_admitted(wanted: Usage, before: Usage, pod: Usage) -> Usage:
-    """Return what a Pod of the `wanted` template will use, given a `pod` of the template `before`. Pure.
+@dataclass(frozen=True, kw_only=True)
+class PodChange:
+    """What an update does to the Pods of the servers, or to those of the Sentinels.
 
-    Admission adds what a template lacks, such as the defaults of a LimitRange, and lowers an unchanged value again.
+    Attributes:
+        pods: The existing Pods. The update removes those that are not among `members`.
+        members: The members at the peak of the update.
+        spec: The Pod spec that each of them gets, after admission.
+        replaces_pods: Whether there is a rolling update, as opposed to only scaling or a resize in place.
+        adds_temporary_pods: Whether some `members` are temporary. Those start before any Pod is removed.
     """
-    unchanged = {key: min(amount, pod.get(key, amount)) for key, amount in wanted.items() & before.items()}
-    return {**pod, **wanted, **unchanged}
+
+    pods: Mapping[Member, Object]
+    members: Collection[Member]
+    spec: Object
+    replaces_pods: bool
+    adds_temporary_pods: bool = False
+
+    def growth(self, limit: QuotaLimit) -> Fraction:
+        """Return the most by which the usage of `limit` rises during the update. It is negative if the usage falls."""
+        new = limit.usage_of_pod(self.spec)
+        usage = {member: limit.usage_of_pod(pod["spec"]) for member, pod in self.pods.items()}
+        at_end = len(self.members) * new - sum(usage.values())
+        if not self.replaces_pods:
+            return at_end
+
+        # If the Pods shrink, the usage is highest at the start. Added Pods start before the first Pod is replaced.
+        kept = [amount for member, amount in usage.items() if member in self.members]
+        freed = sum(usage.values()) - sum(kept)
+        added = len(self.members) - len(kept)
+        if not added:
+            at_start = new - max(kept) - freed
+        elif self.adds_temporary_pods:
+            at_start = added * new
+        else:
+            at_start = added * new - freed
+        return max(at_start, at_end)
+
+
+class ClaimChange(NamedTuple):
+    """A PVC that an update creates, replaces or expands. `before` is None if it does not exist yet."""
+
+    before: Storage | None
+    after: Storage
+
+    def growth(self, limit: QuotaLimit) -> Fraction:
+        """Return the amount by which the usage of `limit` rises."""
+        freed = limit.usage_of_claim(self.before) if self.before else 0
+        return limit.usage_of_claim(self.after) - freed
 
 
 def find_shortfall(
-    discovery: MemberDiscovery, members: Sequence[Usage], wanted: Usage, peak: DesiredState
+    limits: Iterable[QuotaLimit], pods: Sequence[PodChange], claims: Sequence[ClaimChange] = ()
 ) -> Shortfall | None:
-    """Return the first quota without room for the Pods of `peak` in the `wanted` size, in place of `members`.
-
-    A surge must also fit beside the old Pods, including those of shards that leave. Reads no quota unless the Pods
-    take more room. Raises ApiForbiddenError or another KubeError.
-    """
-    api = discovery.api
-    namespace = discovery.namespace
-    count = len(peak.members)
-    growth = {name: count * _total([wanted], name) - _total(members, name) for _, name in wanted}
-    if peak.temporary_members:
-        existing = filter(None, map(discovery.member_of, discovery.pods()))
-        missing = count - sum(member.shard < peak.shards for member in existing)
-        growth = {name: max(amount, missing * _total([wanted], name)) for name, amount in growth.items()}
-    if not any(amount > 0 for amount in growth.values()):
-        return None
-    for quota in filter(_is_enforced, api.items(path_of("v1", "resourcequotas", namespace))):
-        for key, hard in quota["status"]["hard"].items():
-            added = growth.get(key if "." in key else f"requests.{key}", 0)
-            needed = quantity(quota["status"]["used"].get(key, "0")) + added
-            if added > 0 and needed > quantity(hard):
-                amount = f"{float(needed):g}" if key.endswith("cpu") else f"{math.ceil(needed / MIB)}Mi"
-                cause = f"with {count} Pods, the namespace needs {amount} of {key}, and the quota allows {hard}"
-                return Shortfall(quota["metadata"]["name"], cause)
+    """Return the first limit that would reject a Pod or a PVC of these changes, or None. Pure."""
+    for limit in limits:
+        growth = sum(change.growth(limit) for change in (*pods, *claims))
+        # A quota that was lowered below its usage also rejects a successor that is no larger than the old Pod.
+        limits_successors = any(change.replaces_pods and limit.usage_of_pod(change.spec) for change in pods)
+        needed = limit.used + growth
+        if (growth > 0 or limits_successors) and needed > quantity(limit.hard):
+            cause = f"the namespace needs {_describe_amount(needed, limit.key)}, and the quota allows {limit.hard}"
+            return Shortfall(limit.quota, cause)
     return None
 
 
-def _is_enforced(quota: Object) -> bool:
-    selects_members = set(quota["spec"].get("scopes", ())) <= _SCOPES and "scopeSelector" not in quota["spec"]
-    return selects_members and {"hard", "used"} <= quota.get("status", {}).keys()
+def _describe_amount(amount: Fraction, key: str) -> str:
+    resource = key.rpartition("/")[2]
+    if any(name in resource for name in _BYTE_RESOURCES):
+        return f"{math.ceil(amount / MIB)}Mi of {key}"
+    return f"{float(amount):g} {key}"
 
 
-def usage_of(spec: Object, volume_size: str = "") -> Usage:
-    """Return the usage of a Pod spec and its volume. A missing request defaults to the limit, as in Kubernetes."""
-    usage: dict[tuple[str, str], Fraction] = {_VOLUME: quantity(volume_size)} if volume_size else {}
-    sidecars = (item for item in spec.get("initContainers") or () if item.get("restartPolicy") == "Always")
-    for container in (*spec.get("containers", ()), *sidecars):
-        resources: Object = container.get("resources") or {}
-        limits: Object = resources.get("limits") or {}
-        for kind, values in (("limits", limits), ("requests", limits | (resources.get("requests") or {}))):
-            usage |= {(container["name"], f"{kind}.{name}"): quantity(str(value)) for name, value in values.items()}
-    return usage
+def find_rollout_shortfall(
+    desired: AssignmentInputs, discovery: MemberDiscovery, members: Collection[Member]
+) -> Shortfall | None:
+    """Return the first quota that has no room to give all `members` new Pods now. Read-only. Raises KubeError.
+
+    Returns None if they fit, or if the quotas or the Pods' original template cannot be read.
+    """
+    with suppress(ApiForbiddenError, ApiNotFoundError):
+        limits = read_quotas(discovery.api, discovery.namespace)
+        if not limits or not (pods := pods_by_member(discovery)):
+            return None
+        template = deepcopy(template_of(min(discovery.workloads(), key=name_of, default={})))
+        if revision_of(template) != desired.workload_revision:  # In a preview, the workload has the old template.
+            server_container(template)["resources"] = desired.size
+        sample = newest_pod(pods.values())
+        original = read_original_template(discovery.api, sample)
+        change = PodChange(
+            pods=pods,
+            members=members,
+            spec=as_admitted(template.get("spec", {}), original["spec"], sample["spec"]),
+            replaces_pods=True,
+            adds_temporary_pods=bool(desired.temporary_members),
+        )
+        return find_shortfall(limits, [change])
+    return None
 
 
-def _total(members: Sequence[Usage], name: str) -> Fraction:
-    return sum((amount for one in members for (_, resource), amount in one.items() if resource == name), Fraction())
+def pods_by_member(discovery: PodDiscovery[Any]) -> dict[Member, Object]:
+    """Read the existing Pods. Raises KubeError."""
+    return {member: pod for pod in discovery.pods() if (member := discovery.member_of(pod)) is not None}
+
+
+def newest_pod(pods: Iterable[Object]) -> Object:
+    """Return the Pod that was created last, which best shows what admission does now. There must be at least one."""
+    return max(pods, key=lambda pod: pod["metadata"].get("creationTimestamp", ""))

@@ -15,6 +15,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CONTROLLER_REVISION_LABEL, SERVER_CONTAINER, WorkloadKind
+from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.resize import request_size
 from valkeyctl.kube.pods.size import (
@@ -190,7 +191,13 @@ def _find_obstacle(api: Api, resize: Resize) -> str:
         return "the deployer needs `get` on `controllerrevisions.apps` and `patch` on `pods/resize`"
     except ApiNotFoundError:
         return "the StatefulSet has no record of the former template"
-    return _template_obstacle(original, resize) or request_size(api, resize.pod, resize.size, dry_run=True)
+    return _template_obstacle(original, resize) or _dry_run_obstacle(api, resize)
+
+
+def _dry_run_obstacle(api: Api, resize: Resize) -> str:
+    """Return why the API server refuses the resize, or "". A full quota is no reason to replace the Pod instead."""
+    refusal = request_size(api, resize.pod, resize.size, dry_run=True)
+    return "" if rejection_of(refusal) is Rejection.QUOTA_FULL else refusal
 
 
 def _template_obstacle(original: Object, resize: Resize) -> str:

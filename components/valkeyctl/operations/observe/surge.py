@@ -4,28 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
-from copy import deepcopy
 
 from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError, SecretMissingError
+from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.labels import (
     WorkloadKind,
     pod_host,
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.size import server_container
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
-from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef
 from valkeyctl.operations.inputs.session import read_published_state
-from valkeyctl.operations.observe.quota import as_admitted, find_shortfall, usage_of
-from valkeyctl.operations.observe.resize import read_original_template
+from valkeyctl.operations.observe.quota import find_rollout_shortfall
 from valkeyctl.operations.plan.model import Shape
 
 
@@ -73,16 +69,6 @@ def certificate_obstacle(desired: AssignmentInputs, api: Api, names: Collection[
 
 def _quota_obstacle(desired: AssignmentInputs, discovery: MemberDiscovery) -> str:
     """Return why a quota has no room for three new Pods per shard, or "". The third would take a member's room."""
-    template = deepcopy(template_of(min(discovery.workloads(), key=name_of, default={})))
-    if revision_of(template) != desired.workload_revision:
-        server_container(template)["resources"] = desired.size
-    if not (pods := discovery.pods()):
-        return ""
-    members = [usage_of(pod["spec"]) for pod in pods]
     peak = Shape(EXTRA_ORDINAL - desired.replicas).of(desired)
-    with suppress(ApiForbiddenError, ApiNotFoundError):  # The Pods then find out.
-        before = usage_of(read_original_template(discovery.api, pods[0])["spec"])
-        wanted = as_admitted(usage_of(template.get("spec", {})), before, members[0])
-        if shortfall := find_shortfall(discovery, members, wanted, peak):
-            return f"ResourceQuota {shortfall.quota} has no room: {shortfall.cause}"
-    return ""
+    shortfall = find_rollout_shortfall(peak, discovery, peak.members)
+    return f"ResourceQuota {shortfall.quota} has no room: {shortfall.cause}" if shortfall else ""

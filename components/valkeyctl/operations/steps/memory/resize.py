@@ -1,7 +1,7 @@
 """Execution of a resize in place, under the Lease of `pulumi up`.
 
 Each Pod is marked, patched, and counted as up to date once its kubelet reports the new size. A Pod at which any of
-that fails stays outdated, so the rollout replaces it.
+that fails stays outdated, so the rollout replaces it. A full quota stops the update instead.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.wait import CLOCK, POLL_S, Clock, Poll
 from valkeyctl.kube.api.objects import Object, terminating
+from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
 from valkeyctl.kube.pods.discovery import MemberDiscovery, is_server_running
 from valkeyctl.kube.pods.resize import (
     ResizePhase,
@@ -29,6 +30,7 @@ from valkeyctl.kube.pods.size import server_status, size_of
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.observe.limits import is_lower, maxmemory_of, read_limits
+from valkeyctl.operations.observe.quota import QUOTA_REMEDY
 from valkeyctl.operations.observe.resize import (
     Resize,
     ResizePlan,
@@ -69,7 +71,8 @@ class Resizer:
     def run(self, plan: ResizePlan) -> None:
         """Resize the Pods of the plan, and warn of those that are left to the rollout. Idempotent and resumable.
 
-        Raises BlockedError if a server stops under a lower limit, KubeError, or the errors of the operation.
+        Raises BlockedError if a quota refuses a resize, or if a server stops under a lower limit. Also raises
+        KubeError, or the errors of the operation.
         """
         started_at = self.clock.now()
         self._obstacles.update(plan.obstacles)
@@ -96,6 +99,7 @@ class Resizer:
             self.operation.check_interrupted()
             mark_resizing(self.discovery.api, resize.pod)
             if refusal := request_size(self.discovery.api, resize.pod, resize.size):
+                self._stop_if_quota_is_full(resize, refusal)
                 self._obstacles[resize.pod.member] = refusal
             else:
                 pending.append(resize)
@@ -107,6 +111,21 @@ class Resizer:
             pending = [resize for resize in pending if not self._settle(resize, pods.get(resize.pod.uid), waited_s)]
             if not pending:
                 return
+
+    def _stop_if_quota_is_full(self, resize: Resize, refusal: str) -> None:
+        """Raise BlockedError if a quota has refused the resize, because it would also refuse the Pod's successor.
+
+        The successor may still fit if the update removes other Pods, or changes more than the size. The rollout then
+        checks the quota before it evicts the Pod.
+        """
+        if rejection_of(refusal) is not Rejection.QUOTA_FULL or resize.stays_outdated:
+            return
+        permanent = set(self.desired.members) - set(self.desired.temporary_members)
+        removes_pods = not permanent.issuperset(self.discovery.existing_members())
+        if not removes_pods:
+            raise BlockedError(
+                f"cannot resize Pod {resize.pod.pod}; no Pod was replaced", cause=refusal, remedy=QUOTA_REMEDY
+            )
 
     def _settle(self, resize: Resize, pod: Object | None, waited_s: float) -> bool:
         """Complete or give up a requested resize, and return False if it is too early for either."""

@@ -21,7 +21,9 @@ from valkeyctl.kube.pods.eviction import delete_pod, evict
 from valkeyctl.kube.pods.resize import announce_memory_limits
 from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of, read_pod_states
 from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
+from valkeyctl.operations.inputs.props import ExtraCopyMode
 from valkeyctl.operations.inputs.session import Session
+from valkeyctl.operations.observe.quota import QUOTA_REMEDY, find_rollout_shortfall
 from valkeyctl.operations.plan.rollout_model import ObservedInstance, Replace, rollout_pods
 from valkeyctl.operations.plan.stranded import stranded_members
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
@@ -296,7 +298,7 @@ class PodReplacer:
         """Evict the Pods in `step`, or delete them if they run no server. Return whether any Pod was removed.
 
         Stops at the first Pod that cannot be removed, because the step may no longer be safe by a retry. Raises
-        BlockedError if a PodDisruptionBudget has refused for too long, or KubeError.
+        BlockedError if a PodDisruptionBudget has refused for too long or a quota is too small, or KubeError.
         """
         if self.session.desired.temporary_members:  # Their Pods may have been recreated without the label.
             label_temporary_pods(self.discovery, self.session.desired)
@@ -346,10 +348,29 @@ class PodReplacer:
 
         if not step.not_running and self._evictor.is_backing_off(pod):
             return False
+        if is_first and not step.not_running:
+            self._require_quota(pod)
         self._volumes.before_removal(pod, self.pods)
         if removed := self._evictor.remove(pod, step, deadline=self.reporter.deadline.at, may_bypass=may_bypass):
             self._volumes.after_removal(pod, may_hold_data=step.not_running)
         return removed
+
+    def _require_quota(self, pod: PodState) -> None:
+        """Raise BlockedError if a quota has no room for the rest of the rollout.
+
+        `Preflight` has checked that too, but it reserves nothing. Another instance may have taken the room since then.
+        """
+        desired = self.session.desired
+        members = set(desired.members)
+        if desired.extra_copy is not ExtraCopyMode.REQUIRED:
+            members -= set(desired.extra_members)  # They are removed if a permanent member needs their room.
+        if shortfall := find_rollout_shortfall(desired, self.discovery, members):
+            raise BlockedError(
+                f"the rollout stopped before Pod {pod.pod}: ResourceQuota {shortfall.quota} has no room",
+                where=self.ref.instance,
+                cause=shortfall.cause,
+                remedy=QUOTA_REMEDY,
+            )
 
     def _is_shard_undisturbed(self, pod: PodState) -> bool:
         """Return whether no other Pod of this Pod's shard has been deleted or has failed since the step was planned."""
