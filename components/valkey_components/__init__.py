@@ -4,8 +4,10 @@
 failover and Sentinel failover respectively. `ValkeySentinel` is a set of Sentinels that several instances can share.
 
 Each component takes its arguments as a typed dict, or as a frozen pydantic model such as `ClusterArgs(shards=3)`, which
-raises `pydantic.ValidationError` if a plain value is invalid. Every argument that does not decide which resources exist
-may be an Output. See docs/how-to/use-components.md for examples, and docs/reference/stack-config.md for all fields.
+raises `pydantic.ValidationError` if a plain value is invalid. An argument may be an Output, unless it decides which
+resources exist, as `shards` does.
+
+See docs/how-to/use-components.md for examples, and docs/reference/stack-config.md for all fields.
 """
 
 from collections.abc import Callable, Mapping

@@ -106,7 +106,11 @@ class ValkeyInstance(pulumi.ComponentResource):
     def _create_prerequisites(
         self, certificate: Sequence[pulumi.Resource], *more: pulumi.Resource
     ) -> PrerequisiteGuard:
-        """Create the resources that must exist before the first Pod, and a guard that depends on them and on `more`."""
+        """Create the resources that must exist before the first Pod.
+
+        Returns the `PrerequisiteGuard`, on which the workloads must depend. It depends on all these resources, on
+        `certificate`, and on the topology's own prerequisites in `more`.
+        """
         children = self._children
         servers = self._servers
         auth = self._servers.args.auth
@@ -127,7 +131,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         resources += [*create_upgrade_backup(children, servers, resources), *more]
         if servers.args.may_stop_pods:
             self._downtime = [Downtime(servers.component, children.preflight, children.options(*resources))]
-        # After the downtime has begun, because a Pod of the old template could not start with the new settings.
+        # If the update has a downtime, the ConfigMap is written only after the old Pods have stopped.
+        # A Pod of the old template could not restart with the new settings.
         settings = children.config_map(config_name(servers.instance), servers.derive(servers.files), *self._downtime)
         return PrerequisiteGuard(servers.component, children.preflight, children.options(*resources, settings))
 
@@ -144,6 +149,9 @@ class ValkeyInstance(pulumi.ComponentResource):
         self.server_version = assignment.server_version
 
     def _endpoints_from_spec(self) -> pulumi.Output[dict[str, Any]]:
-        """Return the endpoints inside Kubernetes, for mocks, which run no provider."""
+        """Compute the in-cluster endpoints from the spec.
+
+        The assignment normally outputs them. In a unit test with Pulumi's mocks, no provider runs, so it does not.
+        """
         props = pulumi.Output.all(**{key: self._resource_args.get(key) for key in input_keys()})
         return props.apply(lambda known: endpoint_outputs(parse_inputs(known))["endpoints"])

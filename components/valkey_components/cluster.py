@@ -103,11 +103,11 @@ class ClusterServers(Servers[ClusterArgs]):
     architecture = CLUSTER
 
     def resource_args(self) -> ResourceArgs:
-        """Add the shards, their slots and the placement of their primaries."""
+        """Return the common inputs, plus the shards, their slots and the placement of their primaries."""
         args = self.args
         field = self.inputs.field
         section = args_of(ClusterSection)(
-            layout={},  # `check` plans it.
+            layout={},  # The provider of `SlotAssignment` fills this in, in its `check` method.
             slots=field(self._slots),
             node_timeout_ms=field(lambda: node_timeout_ms(args)),
             takeover_after_s=field(lambda: args.takeover.after_s if args.takeover else None),
@@ -125,7 +125,10 @@ class ClusterServers(Servers[ClusterArgs]):
         return {**super().resource_args(), **section, **own}
 
     def initial_layout(self) -> dict[str, str]:
-        """Return the slot layout of a new cluster, for mocks, which run no provider."""
+        """Return the slot layout of a new cluster.
+
+        This is the output `layout` in a unit test with Pulumi's mocks, where no provider runs.
+        """
         slots = self._slots()
         return dict(describe_layout(planned_layout(self.shards, None, layout_of(slots) if slots else None)))
 

@@ -55,8 +55,8 @@ class ValkeyFailover(ValkeyReplicationGroup):
 
     The component creates its own Sentinels unless `args.sentinel.reference` names an existing set. Clients write
     through the Service `<name>-rw` and read through `<name>-ro`. Sentinel-aware clients can instead query the
-    Sentinels' Service, `<name>-sentinel` for an own set, for `args.sentinel.primary_name`, which defaults to
-    `<namespace>.<name>`.
+    Sentinels for the primary. Its name is `args.sentinel.primary_name`, by default `<namespace>.<name>`. The instance's
+    own Sentinels have the Service `<name>-sentinel`.
 
     An instance can change to `ValkeyReplica` in place. See `ValkeyReplicationGroup` and `ValkeyInstance` for the
     outputs.
@@ -115,11 +115,11 @@ class FailoverServers(GroupServers[FailoverArgs]):
         return (*super()._topology_rules(), sentinel_rule(self.sentinel_set, self.args.sentinel.members))
 
     def connection_sources(self) -> list[str]:
-        """Return the Secrets of a replication group, and that of the Sentinels' clients."""
+        """Return the common source Secrets, plus the Secret with the password of the Sentinels' clients."""
         return [*super().connection_sources(), self.sentinel_set]
 
     def resource_args(self) -> ResourceArgs:
-        """Add the Sentinels."""
+        """Return the inputs of a replication group, plus the settings of its Sentinels."""
         field = self.inputs.field
         section = args_of(ReplicationSection)(sentinel=cast("SentinelConfig", self.derive(self._sentinel)))
         own = args_of(InstanceInputs)(
@@ -145,7 +145,8 @@ class FailoverServers(GroupServers[FailoverArgs]):
             monitoring=args.monitoring,
             connection=args.connection,
         )
-        # Validation would defer a namespace that is an Output, but the manifests use that Output directly.
+        # The constructor would wrap an Output in a `Deferred`, but the manifests need the namespace as an Output.
+        # `model_copy` sets the field without that validation.
         return inherited.model_copy(update={"namespace": args.namespace})
 
     def _sentinel(self) -> ResourceArgs:
@@ -215,8 +216,8 @@ class FailoverServers(GroupServers[FailoverArgs]):
         return (*super()._pod_templates(), PodTemplate(pods.set_name, pods.key, pod_template(pods)))
 
     def _with_topology(self, pod: ServerPod) -> ServerPod:
-        # Only the Sentinels of the smallest set, so that scaling it replaces no server Pod. The agents read the full
-        # list from the desired state.
+        # The Pod template lists only the first `MIN_SENTINELS` Sentinels, which every set has. Scaling the Sentinels
+        # therefore replaces no server Pod. The agents read the full list from the desired state.
         hosts = (self._address(ordinal, "$(POD_NAMESPACE)") for ordinal in range(MIN_SENTINELS))
         secret = system_secret_name(self.sentinel_set)
         name = self.args.sentinel.primary_name or monitored_name(self.instance, "$(POD_NAMESPACE)")
@@ -239,7 +240,10 @@ class FailoverServers(GroupServers[FailoverArgs]):
 
 
 def _from_namespace(namespace: pulumi.Input[str], function: Callable[[str], str]) -> str:
-    """Apply `function` to the namespace, for `args_of`. A plain string gives a result that a preview can show."""
+    """Return `function(namespace)` as a field value for `args_of`.
+
+    The result is an Output only if the namespace is one. Otherwise it is a string, which a preview can show.
+    """
     if isinstance(namespace, str):
         return function(namespace)
     return as_field(pulumi.Output.from_input(namespace).apply(function))

@@ -58,8 +58,9 @@ class Inputs(Generic[ArgsT_co]):
     """The arguments of a component. Without Outputs in them, every method evaluates its function immediately.
 
     Attributes:
-        spec: The arguments as a model. Read a field that is not `Plain` only in a function that is passed to one of the
-            methods. The exception is `namespace`, which is always readable as a `pulumi.Input[str]`.
+        spec: The arguments as a model. A field with the annotation `Plain` is never an Output, and can be read
+            anywhere. So can `namespace`, which is a `pulumi.Input[str]`. Read any other field only inside a function
+            that you pass to `derive` or to another method of this class.
     """
 
     def __init__(self, subject: str, model: type[ArgsT_co], args: object, opts: ResourceOptions | None = None) -> None:
@@ -95,17 +96,21 @@ class Inputs(Generic[ArgsT_co]):
     def derive(self, function: Callable[[], T]) -> pulumi.Input[T]:
         """Return the result of `function`, which may read any argument, as the input of a child resource.
 
-        The result is unknown if the function reads an unknown argument. Keep object names and immutable fields out of
-        it, because Pulumi plans a replacement if they are unknown.
+        The result is unknown if the function reads an unknown argument. Do not derive object names or immutable fields,
+        because Pulumi plans a replacement if they are unknown.
 
-        The result has no dependencies; `preflight_options` carries them. Before Pulumi deletes a resource to replace
-        it, it also deletes each resource that would be replaced if the properties with that dependency were unknown.
-        A change to a referenced Secret would therefore delete the StatefulSet.
+        The result does not depend on the resources behind the arguments. Only `Preflight` does, through
+        `preflight_options`. The reason is that Pulumi, when it deletes a resource before replacing it, also deletes the
+        dependents that might need a replacement. If the StatefulSet's spec depended on a user's Secret, replacing that
+        Secret would delete the StatefulSet.
         """
         return function() if self._resolution is None else output_of(self._evaluate(function))
 
     def field(self, function: Callable[[], T | None]) -> T:
-        """Derive and encode a field of a record, as an argument of `args_of`. None selects the field's default."""
+        """Return the result of `function` like `derive`, but encoded as an input of a dynamic resource.
+
+        Pass it to `args_of`. If the function returns None, the field has its default value.
+        """
         return as_field(self.derive(lambda: encode(function())))
 
     def read(self, function: Callable[[], T]) -> pulumi.Input[T]:
@@ -116,7 +121,10 @@ class Inputs(Generic[ArgsT_co]):
             return self.derive(function)
 
     def cached(self, function: Callable[[], T]) -> Callable[[], T]:
-        """Return `function` with a cache, unless there are Outputs: `derive` must then observe each read."""
+        """Return `function` with a cache, or unchanged if any argument is an Output.
+
+        `derive` detects an unknown argument when a function reads it, and a cached function would skip that read.
+        """
         return cache(function) if self._resolution is None else function
 
     def with_metadata(
@@ -141,7 +149,10 @@ class Inputs(Generic[ArgsT_co]):
         self._check(raise_first)
 
     def _check(self, function: Callable[[], object]) -> None:
-        """Run `function`, which may raise pulumi.RunError, before any child is changed. Skipped if it is unknown."""
+        """Run `function`, which may raise pulumi.RunError, before any child is changed.
+
+        The function ends without an error as soon as it reads an argument that is unknown in this preview.
+        """
         if self._resolution is None:
             function()
         else:
@@ -157,7 +168,11 @@ class Inputs(Generic[ArgsT_co]):
         self._check(log)
 
     def component_options(self, opts: ResourceOptions | None) -> ResourceOptions | None:
-        """Return the component's options, extended so that an unknown namespace replaces none of its children."""
+        """Return `opts` for the component, with a transformation if the namespace is an Output.
+
+        Such a namespace can be unknown in a preview. Without `_keep_namespace`, Pulumi would then plan to replace the
+        children.
+        """
         if ("namespace",) not in self._deferred:
             return opts
         return ResourceOptions.merge(opts, ResourceOptions(transformations=[_keep_namespace]))
@@ -174,7 +189,11 @@ class Inputs(Generic[ArgsT_co]):
         return ResourceOptions.merge(own, ResourceOptions(depends_on=output_of(self._ready(report_to=component))))
 
     async def _ready(self, report_to: pulumi.Resource | None = None) -> OutputState:
-        """Wait for the validation and the checks, and return an empty list that depends on all Outputs."""
+        """Wait for the validation and the checks, and log the unknown arguments on the resource `report_to`.
+
+        The value of the result is an empty list, which is a valid `depends_on`. What matters are its dependencies: the
+        resources behind all Outputs in the arguments.
+        """
         resolution = await cast("asyncio.Future[_Resolution]", self._resolution)
         await asyncio.gather(*self._checks)
         unknown = [_key(self.spec, path) for path, value in self._deferred.items() if value not in resolution.values]

@@ -45,7 +45,7 @@ MAX_SENTINEL_OWNER = MAX_WORKLOAD_NAME - len(sentinel_set_name(""))
 #: The CronJob controller appends 11 characters to name a Job, whose name is a label value.
 MAX_CRON_JOB_NAME = 52
 
-#: The start of the name of each Pod's PVC.
+#: The prefix of the name of each Pod's PVC.
 CLAIM_PREFIX = "data-"
 
 # RFC 1035, which is stricter than RFC 1123: a Service name starts with a letter.

@@ -47,8 +47,8 @@ class ManagedProvider(kubernetes.Provider):
     It uses server-side apply, updates ConfigMaps and Secrets in place, and has a constant cluster identifier, so that a
     kubeconfig change replaces nothing. Pass one to several components to run a single provider process.
 
-    A create adopts an existing object. The components check its owner first, but other resources do not, so use
-    another provider for those.
+    If an object already exists, this provider adopts it instead of failing. That is safe for the components, which
+    check the object's owner first. Use another provider for the rest of your program.
 
     Attributes:
         connection: The kubeconfig and context of the provider. Components use it unless their arguments have one.
@@ -113,7 +113,7 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
 
 
 def default_namespace(opts: pulumi.ResourceOptions | None) -> str | pulumi.Output[str]:
-    """Return the namespace of a component with these options whose arguments have none.
+    """Return the namespace to use if the arguments of a component set none. `opts` are its resource options.
 
     That is the `namespace` of its provider, and otherwise `valkey`. The namespace of the kubeconfig's context is not
     used, because it differs between the machines that share a stack.
@@ -129,7 +129,10 @@ def default_namespace(opts: pulumi.ResourceOptions | None) -> str | pulumi.Outpu
 
 
 def _provider_in(opts: pulumi.ResourceOptions) -> pulumi.ProviderResource | None:
-    """Return what `get_provider` will return once the component is registered, with the precedence of the SDK."""
+    """Return the Kubernetes provider that a component with these options will have, or None.
+
+    The component is not registered yet, so its `get_provider` is not available. This applies the same precedence.
+    """
     providers = opts.providers.values() if isinstance(opts.providers, Mapping) else opts.providers
     for provider in reversed([opts.provider, *(providers or ())]):
         if provider is not None and provider.package == "kubernetes":

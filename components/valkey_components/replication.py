@@ -48,8 +48,8 @@ class ValkeyReplicationGroup(ValkeyInstance):
 
     Attributes:
         primary: Name of the primary Pod after the last `pulumi up`.
-        promotion_token: The token that promotes the other instance, after the update that has made this one a standby.
-            Otherwise "".
+        promotion_token: Set by the update that turns this instance into a standby, and otherwise "". Copy it to
+            `standby.promotionToken` of the other instance to promote that instance.
         sentinels: The instance's own `ValkeySentinel`, or None if it has no Sentinels or references shared ones.
     """
 
@@ -66,7 +66,8 @@ class ValkeyReplicationGroup(ValkeyInstance):
             self.sentinels = self._create_sentinels([*certificate, *self._downtime])
             sentinel_workloads = [self.sentinels.workload] if self.sentinels else []
             sentinel_monitors = [self.sentinels.monitor] if self.sentinels else []
-            # The StatefulSets do not wait for each other's Pods. A pause scales the Sentinels first.
+            # The servers' StatefulSet depends on that of the Sentinels, so that a pause stops the Sentinels first.
+            # This only orders the two writes. Pulumi does not wait for the Sentinels' Pods here.
             workloads = create_workloads(children, servers, SHARD, prerequisites, *sentinel_workloads)
             last = children.options(children.preflight, *workloads.values(), *sentinel_monitors)
             assignment = PrimaryAssignment(
@@ -106,7 +107,7 @@ class GroupServers(Servers[GroupArgsT_co]):
         return replication_rules(self.instance)
 
     def resource_args(self) -> ResourceArgs:
-        """Add the choice of the primary, and the source that the instance follows."""
+        """Return the common inputs, plus the settings for the primary and for a source that the instance replicates."""
         args = self.args
         field = self.inputs.field
         section = args_of(ReplicationSection)(

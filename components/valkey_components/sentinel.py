@@ -99,8 +99,8 @@ class ValkeySentinel(pulumi.ComponentResource):
         """Declare the Sentinels.
 
         Args:
-            name: Resource name, and the default of `args.name`, by which instances reference the set. That is a DNS
-                label of at most 43 characters.
+            name: Resource name, and the default of `args.name`. Instances reference the set by `args.name`, which is a
+                DNS label of at most 43 characters.
             args: The spec, which may contain Outputs. Defaults to `SentinelArgs()`: three Sentinels without volumes.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
             context: Internal. `ValkeyFailover` sets it for its own Sentinels.
@@ -160,7 +160,7 @@ class ValkeySentinel(pulumi.ComponentResource):
     def _warnings(self) -> Iterator[str]:
         name = self._identity.instance
         owned = self._pods.owned
-        if not owned:  # An instance warns of its servers and its own Sentinels together.
+        if not owned:  # Otherwise the instance logs the warnings about both images.
             yield from (f"Sentinel set {name}: {text}" for text in image_warnings(self._args.server_image))
         # A Sentinel may also be placed relative to the servers of the instance that owns it.
         pod_labels = [template_labels(self._template())]
@@ -170,7 +170,10 @@ class ValkeySentinel(pulumi.ComponentResource):
             yield f"Sentinels of {name}: {warning}"
 
     def _create_standalone(self, inputs: Inputs[Location], names: ResourceNames, opts: ResourceOptions | None) -> None:
-        """Create the `Preflight` and the certificate, which an instance would provide, and then the other children."""
+        """Create the children of a set that belongs to no instance.
+
+        Such a set needs its own `Preflight` and certificate. The Sentinels of an instance share those of the instance.
+        """
         name = names.of(self._pods.set_name)
         args = self._args
         added = inputs.read(lambda: args.added_metadata)

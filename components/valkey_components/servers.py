@@ -1,4 +1,7 @@
-"""What follows from an instance's spec: its Pods, and the inputs of its dynamic resources. Creates no resource."""
+"""The values that are computed from an instance's spec: Pod templates, RBAC rules and dynamic resource inputs.
+
+This module creates no resource. The components and `children` do that.
+"""
 
 from __future__ import annotations
 
@@ -119,7 +122,9 @@ class Servers(Generic[ArgsT_co]):
 
     def _revision(self) -> str:
         template = dict(self._template())
-        # A running Pod's grace period is immutable. Only the part that follows the memory limit may stay behind.
+        # The default grace period grows with the memory limit, but a running Pod's grace period is immutable.
+        # The base hash omits that growth, so that a new limit can be applied in place. Any other change of the
+        # grace period changes the base hash, and replaces the Pods.
         grace_period = self.args.termination_grace_period_s or ("default", min_grace_period_s(self.args))
         return sized_revision(revision_of([without_size(template), grace_period]), revision_of(template))
 
@@ -135,7 +140,11 @@ class Servers(Generic[ArgsT_co]):
         return max(self.args.replicas, EXTRA_ORDINAL)
 
     def _may_add_replica(self) -> bool:
-        """Return whether a rollout adds a temporary replica. Outside clients could not follow a redirection to one."""
+        """Return whether a rollout adds a temporary replica to a shard that has no replica.
+
+        It does not if each member has an external Service. The temporary Pod would have none, so clients outside
+        Kubernetes could not follow a redirection to it.
+        """
         args = self.args
         is_exposed = str(Member(0, 0)) in args.exposed_services
         can_grow = self.workload_kind is WorkloadKind.STATEFULSET
@@ -156,7 +165,7 @@ class Servers(Generic[ArgsT_co]):
         return connection_secret_specs(self.instance, self.args.users, self.args.connection_secret, self.password)
 
     def connection_sources(self) -> list[str]:
-        """Return the Secrets other than the users' from which the connection Secrets are filled."""
+        """Return the Secrets that the agents read to fill the connection Secrets, apart from the users' passwords."""
         return [self._tls_secret] if self._tls_secret else []
 
     @property
@@ -164,7 +173,7 @@ class Servers(Generic[ArgsT_co]):
         return self.args.tls.secret_of(self.instance) if self.args.tls else ""
 
     def warnings(self) -> Iterator[str]:
-        """Yield the warnings about the spec. An empty string stands for none."""
+        """Yield the warnings about the spec. A check that passes may yield an empty string, which the caller skips."""
         args = self.args
         yield from image_warnings(*self._valkey_images())
         yield from config_warnings(args)
@@ -187,7 +196,7 @@ class Servers(Generic[ArgsT_co]):
         return {} if mode == "Disabled" else {self.instance: selector(self.instance)}
 
     def cron_jobs(self) -> dict[str, Callable[[], Any]]:
-        """Return the name of each CronJob, and a function for `derive` that returns its spec."""
+        """Return a map from the name of each CronJob to a function that builds its spec. Call it through `derive`."""
         args = self.args
         instance = self.instance
         identity = self.identity

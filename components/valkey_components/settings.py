@@ -213,7 +213,10 @@ def _has_kubeconfig(field: str, value: object) -> bool:
 
 
 def _secret_problem(field: str) -> str:
-    """Return the error line for a secret in a top-level key. Pulumi does not report which of its values that is."""
+    """Return the error line for a top-level key that contains a secret.
+
+    Pulumi marks only the whole key as secret, so the line cannot name the nested value.
+    """
     return (
         f"{PROJECT}:{field}: must not contain a secret (search the stack file for `secure:`), because {SECRET_ADVICE}. "
         "If the value is not confidential, set it again with `pulumi config set --plaintext --path <path> <value>`"
@@ -249,7 +252,10 @@ def _settings(config: StackConfig) -> Settings:
 
 
 def _default_metadata(config: StackConfig) -> AddedMetadata:
-    """Return the default labels and annotations that some instance uses. The others have not been validated."""
+    """Return the labels and annotations in `valkey:defaults`, for the Namespace.
+
+    A default is validated only as part of an instance. An entry that no instance uses is therefore left out.
+    """
     used: dict[str, dict[str, str]] = {}
     for instance in config.instances.values():
         for key, entries in instance.added_metadata.items():

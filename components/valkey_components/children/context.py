@@ -1,4 +1,4 @@
-"""The context in which a component creates its children, and the kinds of children that several topics need."""
+"""`Children`, the factory with which a component creates Services, StatefulSets and its other common resources."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class _LabelingConnection(Connection):
 
 
 def labeling(access: KubernetesAccess, added: pulumi.Input[AddedMetadata]) -> KubernetesAccess:
-    """Return the access of a component whose objects get the `added` metadata."""
+    """Return a copy of `access` whose dynamic resources put the `added` labels and annotations on their objects."""
     own = access.connection
     return replace(access, connection=_LabelingConnection(own.context, own.kubeconfig, own.transport, added))
 
@@ -56,7 +56,8 @@ def labeling(access: KubernetesAccess, added: pulumi.Input[AddedMetadata]) -> Ku
 class Children:
     """A factory for the children of one component.
 
-    It adds each Kubernetes object to those that `preflight` checks, and merges `added` into its metadata.
+    It registers each Kubernetes object with `preflight`, which checks that no other owner has an object of that name.
+    It also gives each object the user's `labels` and `annotations`, which are in `added`.
     """
 
     component: pulumi.Resource
@@ -97,7 +98,8 @@ class Children:
             both = pulumi.Output.all(metadata[key], self.added)
             return both.apply(lambda known: with_added({key: known[0]}, known[1])[key])
 
-        # Not one Output, because an unknown name would make Pulumi plan a replacement.
+        # If the whole metadata were one Output, an unknown label would also make the name unknown.
+        # Pulumi would then plan a replacement.
         completed = {**metadata, "labels": merged("labels"), "annotations": merged("annotations")}
         return pulumi.ResourceTransformationResult({**args.props, "metadata": completed}, args.opts)
 
@@ -112,7 +114,7 @@ class Children:
     def service(
         self, name: str, spec: pulumi.Input[ServiceSpecArgsDict], access: Access | None = None
     ) -> pulumi.Resource:
-        """Create a Service. One that clients use gets the annotations of `access`."""
+        """Create a Service. Pass `access` if clients connect to it, which adds the annotations from the spec."""
         if access is None:
             metadata = self.identity.metadata(name, annotations=NO_WAIT)
         else:
@@ -138,7 +140,7 @@ class Children:
         )
 
     def role(self, name: str, rules: Any, *, account: str) -> list[pulumi.Resource]:
-        """Create a Role from an input with a list of `rbac.Rule`, and bind it to the ServiceAccount `account`."""
+        """Create a Role, and bind it to the ServiceAccount `account`. `rules` is an Input of a list of `rbac.Rule`."""
         metadata = self.identity.metadata(name)
         opts = self.object_options()
         return [
@@ -183,7 +185,11 @@ class Children:
         )
 
     def _storage_annotations(self, persistence: Persistence | None) -> dict[str, Any]:
-        """Return the annotations of a StatefulSet or PVC. The policy pack cannot see changes to ignored fields."""
+        """Return the annotations of a StatefulSet or PVC, which include the desired StorageClass.
+
+        The storage fields of these objects are in `ignore_changes`, so the policy pack receives their old values. It
+        reads the desired value from the annotation instead.
+        """
         desired = self.inputs.derive(
             lambda: json.dumps(persistence and {"storageClassName": persistence.storage_class_name})
         )
@@ -196,7 +202,7 @@ class Children:
         annotations = {**self._storage_annotations(persistence), RECLAIM_ANNOTATION: persistence.reclaim_policy}
         metadata = self.identity.metadata(name, shard=shard, annotations=annotations)
         opts = self.object_options(ignore_changes=workloads.IGNORED_CLAIM_CHANGES)
-        # Otherwise the PVC inherits the option from the component.
+        # With the policy `Delete`, the option stays unset, so that the PVC inherits it from the component.
         if persistence.reclaim_policy == "Retain":
             opts.retain_on_delete = True
         spec = workloads.claim_spec(persistence, self.inputs.derive)
@@ -207,7 +213,10 @@ class Children:
         )
 
     def backup_claim(self, metadata: ObjectMetaArgsDict, spec: pulumi.Input[Any]) -> pulumi.Resource:
-        """Create a PVC that a destroy keeps. `Preflight` does not get it, because it treats each PVC as a member's."""
+        """Create the PVC for backups, which a destroy keeps.
+
+        It is not registered with `Preflight`, which would treat it as the data volume of a member.
+        """
         opts = self.object_options()
         opts.retain_on_delete = True
         opts.transformations = [self._add_metadata]

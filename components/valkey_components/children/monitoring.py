@@ -45,10 +45,11 @@ def create_monitoring(children: Children, servers: Servers[Args], assignment: pu
         if args.exporter.enabled:
             ports.append(exporter.PORT_NAME)
         create_pod_monitor(children, instance, settings, selector(instance), ports)
-    # A paused instance has no primary on purpose.
+    # A paused instance gets no alerting rules, because they would report its missing primary.
     if settings.prometheus_rule and not args.paused:
         spec = namespace.apply(lambda known: inputs.derive(lambda: _rule_spec(servers, known)))
-        # The rules expect the new number of Pods, so they would fire while those are still being created.
+        # The rules contain the desired number of Pods. They are written after `assignment` has finished, because
+        # they would fire while a scale-out is still creating Pods.
         _create_custom_resource(children, PROMETHEUS_RULE, instance, settings, spec, assignment)
     if settings.grafana_dashboard:
         name = dashboard_name(instance)

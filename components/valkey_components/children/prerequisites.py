@@ -47,7 +47,7 @@ from .context import Children
 
 
 def create_services(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    """Create the Services of all members, and one for each member that outside clients are redirected to."""
+    """Create the headless Service, the Service for clients, and an external Service for each exposed member."""
     instance = servers.instance
     access = servers.args.networking.access
     exposed = set(servers.args.exposed_services)
@@ -103,13 +103,14 @@ def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resou
         spec=spec,
         opts=children.object_options(),
     )
-    # cert-manager would overwrite a foreign Secret, and never deletes its own. `Preflight` prevents both.
+    # cert-manager overwrites an existing Secret of this name, and leaves its Secret behind after a destroy.
+    # `Preflight` therefore checks the owner of the Secret, and deletes it with the instance.
     children.preflight.add_object("v1", "Secret", name)
     return [IssuedCertificate(children.names.of(name), children.preflight, children.options(certificate))]
 
 
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    """Create the ConfigMap with the Pods' code, the ServiceAccount, and what grants or limits its access."""
+    """Create the ConfigMap with the agents' code, and their ServiceAccount, RBAC objects and admission policies."""
     name = agent_name(servers.instance)
     opts = children.object_options()
     own = servers.derive(servers.rbac_rules)
@@ -150,10 +151,11 @@ def _create_admission_policies(servers: Servers[Args], opts: ResourceOptions) ->
 
 
 def _create_source_access(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    """Let the agents read the Secrets of a source that the instance follows, and connect to its port.
+    """Let the agents read the Secrets of a source that the instance replicates, and connect to its port.
 
-    The objects are separate from the agents' own Role and NetworkPolicy because of the cutover. Pulumi would update
-    those before it, whereas it deletes these only after it has succeeded (ADR 27).
+    The agents need this access until the end of the cutover, which is the update that removes the source from the spec.
+    Pulumi updates objects before the cutover, but deletes objects only after it has succeeded. The access therefore has
+    a Role and a NetworkPolicy of its own (ADR 27).
     """
     networking = servers.args.networking
     instance = servers.instance
@@ -200,7 +202,10 @@ def create_jobs(
 
 
 def _create_backup_claim(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    """Create the PVC of `backup.destination.pvc.size`. Raises pulumi.RunError if that key is inside an Output."""
+    """Create the PVC for backups, if `backup.destination.pvc.size` is set.
+
+    Raises pulumi.RunError if only an Output reveals that the PVC is needed. That is too late to declare a resource.
+    """
     if (backup := servers.args.backup) is None:
         return []
 
@@ -210,7 +215,7 @@ def _create_backup_claim(children: Children, servers: Servers[Args]) -> list[pul
         children.inputs.refuse(lambda: [problem] if backup.destination.pvc and backup.destination.pvc.size else [])
         return []
     pvc = cast("Pvc", backup.destination.pvc)
-    # A StorageClass may bind the PVC only when the first Job mounts it.
+    # Pulumi must not wait for the PVC, because its StorageClass may bind it only when the first Job mounts it.
     metadata = servers.identity.metadata(backup_name(servers.instance), annotations=NO_WAIT)
     metadata["labels"] = job_labels(servers.identity)
     return [children.backup_claim(metadata, claim_spec(pvc, servers.derive))]

@@ -15,15 +15,19 @@ from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 
 from ..names import CLAIM_PREFIX
 
-#: The components' parents, by type, name and type of the parent. Each inline program and unit test is another task.
+#: The components declared so far: a map from (type, name, type of the parent) to the parents of such components.
+#: There is one map per asyncio task, because one process can run several inline programs or unit tests.
 _DECLARED = WeakKeyDictionary[object, dict[tuple[str, str, str], list[pulumi.Resource | None]]]()
 
 
 def refuse_duplicate_urn(type_: str, name: str, opts: ResourceOptions | None) -> ResourceOptions | None:
-    """Record a component, and raise pulumi.RunError if another has its URN. Pulumi's refusal ends in a traceback.
+    """Raise pulumi.RunError if the program has already declared a component with the same URN.
 
-    Returns the options to register it with. A URN has the types of all ancestors, which only the parent's URN reveals,
-    so under two parents of one type, it is the registration that raises the error.
+    Pulumi detects this too, but prints a traceback. Returns the options with which to register the component.
+
+    A URN contains the types of all ancestors, but not their names. Components under two different parents of one type
+    may therefore collide. Only the parents' URNs show that, and those are Outputs. In that case, the returned options
+    contain a check that raises the error during the registration.
     """
     try:
         task = asyncio.current_task()
@@ -62,7 +66,9 @@ def _duplicate_error(name: str) -> pulumi.RunError:
 
 @dataclass(frozen=True)
 class ResourceNames:
-    """The mapping from object names to resource names, which have the component's name in place of the instance's.
+    """The mapping from object names to resource names in Pulumi's state.
+
+    For example, if the component `eu` has `name="cache"`, its Service `cache-rw` is the resource `eu-rw`.
 
     Attributes:
         component: The component's resource name.
@@ -76,7 +82,7 @@ class ResourceNames:
 
     @classmethod
     def create(cls, component: str, instance: str, opts: ResourceOptions | None) -> ResourceNames:
-        """Return the names for a component with the options `opts`. An alias that is an Output has no readable name."""
+        """Return the names for a component with the options `opts`. Aliases that are Outputs are ignored."""
         former: set[str] = set()
         for alias in (opts and opts.aliases) or ():
             if isinstance(alias, str):
@@ -95,15 +101,16 @@ class ResourceNames:
 
     @property
     def preflight_input(self) -> tuple[str, ...] | None:
-        """`InstanceInputs.component_names`, or None for its default."""
+        """The input `component_names` of `Preflight`, or None if the component has only the name of the instance."""
         names = (self.component, *self.former)
         return None if names == (self.instance,) else names
 
     def with_aliases(self, component: pulumi.Resource, opts: ResourceOptions | None) -> ResourceOptions | None:
-        """Return the component's options, extended so that each descendant has an alias for each former name.
+        """Return `opts` with a transformation that gives each descendant an alias for each former name.
 
-        Pulumi derives those only for names that start with the parent's, which excludes the PVCs, and only in the
-        update that renames the parent, which may be interrupted.
+        The aliases that Pulumi derives for children are not enough. They cover only names that start with the parent's
+        name, which those of PVCs do not. They also apply only in the update that renames the parent, and that update
+        may be interrupted.
         """
         if not self.former:
             return opts
