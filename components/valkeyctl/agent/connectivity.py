@@ -18,6 +18,7 @@ from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE, service_host
 PATH = "/connectivity"
 TIMEOUT_S = 1.5
 """Seconds for the whole test."""
+_MAX_ADDRESS_BYTES = 45
 
 
 class Destination(StrEnum):
@@ -38,6 +39,8 @@ def connectivity_route(variables: Mapping[str, str], agent_port: int) -> Route:
     api_server = (variables["KUBERNETES_SERVICE_HOST"], int(variables.get("KUBERNETES_SERVICE_PORT", "443")))
 
     def route(request: Request) -> Response:
+        if len(request.body) > _MAX_ADDRESS_BYTES:
+            return Response(400, b"the body is too long for an IP address\n")
         try:
             peer = str(ip_address(request.body.decode())) if request.body else ""
         except ValueError:

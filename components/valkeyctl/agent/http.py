@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import socket
 import socketserver
 import threading
@@ -21,6 +22,8 @@ from valkeyctl.agent.threads import Worker
 
 MAX_MESSAGE_BYTES = 1 << 20
 """The limit for a message including its headers. The status of a member of the largest cluster has about 30 KiB."""
+MAX_HEADER_BYTES = 16 << 10
+"""The limit for the start line and the headers together. Parsing them takes many times their size in memory."""
 
 Key = TypeVar("Key")
 
@@ -42,6 +45,23 @@ class Response:
     status: int
     body: bytes
     headers: Mapping[str, str] = field(default_factory=dict[str, str])
+
+
+class _MessageReader(io.BufferedReader):
+    """A reader that checks headers before they are parsed. The standard library reads them through `readline`."""
+
+    _remaining = MAX_HEADER_BYTES
+
+    def readline(self, _size: int | None = -1, /) -> bytes:
+        """Return the next line. Raises ConnectionAbortedError if it exceeds MAX_HEADER_BYTES or has a bare CR."""
+        line = super().readline(self._remaining + 1)
+        self._remaining -= len(line)
+        if self._remaining < 0:
+            raise ConnectionAbortedError("the headers are too large")
+        # The library allows 100 lines, but its parser also splits them at each CR (invalid by RFC 9112, section 2.2).
+        if b"\r" in line.removesuffix(b"\r\n"):
+            raise ConnectionAbortedError("a header contains a bare CR")
+        return line
 
 
 class LimitedSocket(socket.socket):
@@ -73,6 +93,10 @@ class LimitedSocket(socket.socket):
         if self._received > MAX_MESSAGE_BYTES:
             raise ConnectionAbortedError("the message is too large")
         return count
+
+    def makefile(self, *_args: Any, **_options: Any) -> Any:
+        """Return a binary reader for one HTTP message."""
+        return _MessageReader(super().makefile("rb", buffering=0))
 
     def _apply_deadline(self) -> None:
         remaining_s = self.deadline - time.monotonic()
@@ -118,9 +142,28 @@ def _send(address: tuple[str, int], request: Request, deadline: float) -> Respon
 
 TIMEOUT_S = 2.0
 """Seconds that a client has to send its whole request, and again to receive the whole response."""
-MAX_CONNECTIONS = 64
-"""Connections that are served at the same time; further ones wait in the listen queue."""
 _POLL_S = 1.0
+
+
+@dataclass(frozen=True)
+class Limits:
+    """The limits of one port.
+
+    Attributes:
+        connections: Connections that are served at the same time; further ones wait in the listen queue.
+        per_address: Connections that one IP address may have while half of `connections` are in use; further ones are
+            closed. One client therefore cannot lock out the others, such as the kubelet.
+        body_bytes: The size of a request's body.
+    """
+
+    connections: int
+    per_address: int
+    body_bytes: int
+
+
+PEER_LIMITS = Limits(connections=64, per_address=4, body_bytes=MAX_MESSAGE_BYTES)
+SCRAPE_LIMITS = Limits(connections=8, per_address=1, body_bytes=0)
+"""The limits of the ports that are open to everyone by default. Each busy thread delays the agent's other threads."""
 
 Route = Callable[[Request], Response]
 Check = Callable[[], tuple[bool, str]]
@@ -139,6 +182,11 @@ def probe(check: Check) -> Route:
     return route
 
 
+def wildcard_address(address: str) -> str:
+    """Return the address that covers a Pod's IP `address` and its loopback address, which a port-forward uses."""
+    return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - the Pod has its own network namespace
+
+
 class AgentHttpServer(socketserver.ThreadingTCPServer):
     """A server that handles one request per connection, each in its own thread.
 
@@ -148,14 +196,18 @@ class AgentHttpServer(socketserver.ThreadingTCPServer):
 
     allow_reuse_address = True
     daemon_threads = True
-    request_queue_size = 128
+    request_queue_size = 1024  # With a full queue, the kernel would also drop the connections of probes.
 
-    def __init__(self, address: str, port: int, routes: Mapping[str, Route], log: Log) -> None:
+    def __init__(
+        self, address: str, port: int, routes: Mapping[str, Route], log: Log, limits: Limits = PEER_LIMITS
+    ) -> None:
         """Listen on an IP address; `routes` is keyed by path. Raises OSError if the port cannot be bound."""
         self.address_family = socket.AF_INET6 if ":" in address else socket.AF_INET
         self._routes = routes
         self._log = log
-        self._free_connections = threading.Semaphore(MAX_CONNECTIONS)
+        self.limits = limits
+        self._free_connections = threading.Semaphore(limits.connections)
+        self._client_addresses: dict[socket.socket, str] = {}
         super().__init__((address, port), _Handler)
         self.socket.settimeout(_POLL_S)
 
@@ -176,8 +228,18 @@ class AgentHttpServer(socketserver.ThreadingTCPServer):
         self._free_connections.acquire()
         return connection, client_address
 
+    def verify_request(self, request: Any, client_address: Any) -> bool:
+        """Return whether to serve an accepted connection, according to `Limits.per_address`."""
+        addresses = list(self._client_addresses.copy().values())  # Other threads remove entries.
+        is_crowded = len(addresses) >= self.limits.connections // 2
+        if is_crowded and addresses.count(client_address[0]) >= self.limits.per_address:
+            return False
+        self._client_addresses[request] = client_address[0]
+        return True
+
     def close_request(self, request: Any) -> None:
         """Close a connection and stop counting it."""
+        self._client_addresses.pop(request, None)
         self._free_connections.release()
         super().close_request(request)
 
@@ -225,7 +287,8 @@ class _Handler(BaseHTTPRequestHandler):
         if "Transfer-Encoding" in self.headers:
             raise HTTPException("Transfer-Encoding is not supported")
         length = self.headers.get("Content-Length", "0").strip()
-        if not length.isdecimal() or len(length) > 9 or int(length) > MAX_MESSAGE_BYTES:
+        limit = cast("AgentHttpServer", self.server).limits.body_bytes
+        if not length.isdecimal() or len(length) > 9 or int(length) > limit:
             raise HTTPException("Content-Length is invalid or too large")
         body = self.rfile.read(int(length))
         if len(body) < int(length):

@@ -12,6 +12,7 @@ from http.client import HTTPConnection
 
 import pytest
 
+from tests.floods import BARE_CR_HEADERS
 from valkeyctl.agent import http
 from valkeyctl.agent.http import MAX_MESSAGE_BYTES, AgentHttpServer, Request, Response, probe, send_all
 from valkeyctl.agent.log import Log
@@ -20,7 +21,7 @@ from valkeyctl.agent.threads import Worker
 Address = tuple[str, int]
 WAIT_S = 20.0
 #: Within the limits of the standard library (100 headers of 64 KiB), but over ours.
-OVERSIZED_HEADERS = (b"X: " + b"x" * 60_000 + b"\r\n") * 20
+OVERSIZED_HEADERS = (b"X: " + b"x" * 1000 + b"\r\n") * 20
 
 
 class Server:
@@ -48,8 +49,8 @@ class Server:
             response = connection.getresponse()
             return response.status, response.read().decode()
 
-    def connect(self, data: bytes = b"") -> socket.socket:
-        client = socket.create_connection(self.address, timeout=WAIT_S)
+    def connect(self, data: bytes = b"", source: str = "127.0.0.1") -> socket.socket:
+        client = socket.create_connection(self.address, WAIT_S, (source, 0))
         with contextlib.suppress(ConnectionError):
             client.sendall(data)
         return client
@@ -141,7 +142,6 @@ def test_a_malformed_request_is_rejected(server: Server, data: bytes) -> None:
     ("data", "status"),
     [
         pytest.param(b"DELETE /ready HTTP/1.1\r\n\r\n", 501, id="method"),
-        pytest.param(b"GET /ready?" + b"x" * (1 << 16) + b" HTTP/1.1\r\n\r\n", 414, id="long request line"),
         pytest.param(b"GET /ready HTTP/1.1\r\n" + b"X: x\r\n" * 101 + b"\r\n", 431, id="too many headers"),
     ],
 )
@@ -150,8 +150,17 @@ def test_an_unsupported_request_is_rejected(server: Server, data: bytes, status:
         assert receive(client).startswith(b"HTTP/1.1 %d " % status)
 
 
-def test_the_size_limit_includes_the_headers(server: Server) -> None:
-    with server.connect(b"GET /ready HTTP/1.1\r\n" + OVERSIZED_HEADERS + b"\r\n") as client:
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(b"GET /ready?" + b"x" * 20_000 + b" HTTP/1.1\r\n", id="long request line"),
+        pytest.param(b"GET /ready HTTP/1.1\r\n" + OVERSIZED_HEADERS, id="large headers"),
+        pytest.param(b"GET /ready HTTP/1.1\r\n" + BARE_CR_HEADERS, id="many bare CRs"),
+        pytest.param(b"GET /ready HTTP/1.1\r\na:\rb:\r\n", id="one bare CR"),
+    ],
+)
+def test_costly_headers_are_dropped(server: Server, data: bytes) -> None:
+    with server.connect(data + b"\r\n") as client:
         assert receive(client) == b""
 
 
@@ -184,11 +193,30 @@ def test_a_route_may_take_longer_than_the_deadline(server: Server, monkeypatch: 
 def test_connections_over_the_limit_wait_for_a_free_one(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http, "TIMEOUT_S", WAIT_S)
     with contextlib.ExitStack() as stack:
-        idle = [stack.enter_context(server.connect()) for _ in range(http.MAX_CONNECTIONS)]
+        sources = [f"127.0.1.{number + 1}" for number in range(http.PEER_LIMITS.connections)]
+        idle = [stack.enter_context(server.connect(source=source)) for source in sources]
         waiting = stack.enter_context(server.connect(b"GET /ready HTTP/1.1\r\n\r\n"))
         assert not is_readable(waiting, 1.0)
         idle[0].close()
         assert receive(waiting).startswith(b"HTTP/1.1 200 ")
+
+
+def test_one_address_gets_half_of_the_connections(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http, "TIMEOUT_S", 2 * WAIT_S)
+    with contextlib.ExitStack() as stack:
+        idle = [stack.enter_context(server.connect(source="127.0.0.2")) for _ in range(100)]
+        assert server.request("GET", "/ready")[0] == 200
+        half = http.PEER_LIMITS.connections // 2
+        assert all(receive(client) == b"" for client in idle[half:])
+        for client in idle[:half]:
+            client.sendall(b"GET /ready HTTP/1.1\r\n\r\n")
+            assert receive(client).startswith(b"HTTP/1.1 200 ")
+
+
+def test_closed_connections_and_bodies_count_toward_no_other_limit(server: Server) -> None:
+    echo = Request("POST", "/echo", {"a-header": ""}, b"\r" * 2 * http.MAX_HEADER_BYTES)
+    for _ in range(http.PEER_LIMITS.connections):
+        assert send_all({"peer": (server.address, echo)}, WAIT_S)["peer"].body == echo.body
 
 
 def test_the_client_returns_the_responses_that_arrive_in_time(server: Server) -> None:

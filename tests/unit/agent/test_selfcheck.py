@@ -203,3 +203,8 @@ def test_missing_permission_of_the_deployer_is_named(agent: Agent) -> None:
     with pytest.raises(BlockedError) as error:
         replace_rejected_tokens(MemberDiscovery(agent.api, "valkey", "sessions"), agent.operation)
     assert "serviceaccounts/token" in error.value.remedy
+
+
+def test_body_that_is_no_token_is_rejected(agent: Agent) -> None:
+    for body in (b"x" * 20_000, b"\xff", b"a\r\nb"):
+        assert agent.check.respond(Request("POST", SELF_CHECK_PATH, body=body)).status == 400

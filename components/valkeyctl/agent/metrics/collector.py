@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 from valkeyctl.agent import counters
 from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.config.watches import Watches
-from valkeyctl.agent.http import AgentHttpServer, Request, Response
+from valkeyctl.agent.http import SCRAPE_LIMITS, AgentHttpServer, Request, Response
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.selfcheck import SelfCheck
 from valkeyctl.agent.server.state import ServerState
@@ -136,7 +136,7 @@ def metrics_server(local: LocalMember, gate: StartupGate, self_check: SelfCheck)
     environment = local.environment
     routes = {"/metrics": AgentCollector(local, gate, StatusWatch(local), self_check).respond}
     try:
-        return AgentHttpServer(environment.address, environment.metrics_port, routes, local.log)
+        return AgentHttpServer(environment.address, environment.metrics_port, routes, local.log, SCRAPE_LIMITS)
     except OSError as error:
         local.log.warning("metrics", f"cannot serve metrics on port {environment.metrics_port}: {error}")
         return None

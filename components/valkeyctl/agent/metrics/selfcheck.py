@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -42,6 +43,8 @@ INTERVAL_S, RETRY_S = 300.0, 30.0
 """Seconds between the checks that scrapes start: after one that has passed, and after one that has failed."""
 LASTING_S = 120.0
 """Seconds for which every check must fail before the metric changes. A restart of the API server is shorter."""
+_TOKEN = re.compile(rb"[\w.~+/=-]{1,16384}")
+"""The characters of a bearer token (RFC 6750). A ServiceAccount token has 1 to 2 kB."""
 
 
 class Problem(StrEnum):
@@ -74,6 +77,8 @@ class SelfCheck:
         The response has no secret, so the request needs no signature.
         """
         if request.body:
+            if not _TOKEN.fullmatch(request.body):
+                return Response(HTTPStatus.BAD_REQUEST, b"the body must be a token\n")
             self._adopt_token(request.body.decode())
         return Response(200, json.dumps(self._check(REUSE_S)).encode(), {"Content-Type": "application/json"})
 

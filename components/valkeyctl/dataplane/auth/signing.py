@@ -31,5 +31,5 @@ class Signer:
     def is_valid(self, message: bytes, signatures: bytes) -> bool:
         """Return whether any of the `signatures`, as `sign` formats them, was made with one of the passwords."""
         expected = self.sign(message).encode().split()
-        received = signatures.split()[:_MAX_SIGNATURES]
+        received = signatures.split(maxsplit=_MAX_SIGNATURES)[:_MAX_SIGNATURES]
         return any(hmac.compare_digest(given, valid) for given in received for valid in expected)
