@@ -25,8 +25,8 @@ from valkeyctl.kube.labels import (
 )
 
 from ..args.access import Access
-from ..args.networking import Tls
 from ..args.sentinel import Sentinel, SentinelArgs
+from ..args.validation import size_bytes
 from ..config.reserved import DATA_DIR
 from .metadata import Identity
 from .network.services import pod_service_spec
@@ -65,13 +65,14 @@ START = "sentinel.sh"
 START_WITH_TLS = "sentinel_tls.sh"
 
 
-def config_data(tls: Tls | None = None, *, anonymous: bool = False) -> dict[str, str]:
+def config_data(args: SentinelArgs) -> dict[str, str]:
     """Return the Sentinels' configuration files, as a map from file name to contents."""
-    return {CONFIG: _config_file(tls), USERS: _users_file(anonymous=anonymous)}
+    return {CONFIG: _config_file(args), USERS: _users_file(anonymous=args.anonymous_discovery)}
 
 
-def _config_file(tls: Tls | None) -> str:
+def _config_file(args: SentinelArgs) -> str:
     """Render the initial `sentinel.conf`. It uses host names, because Pod IPs change."""
+    tls = args.tls
     plain = {"port": str(SENTINEL_PORT)}
     ports = listener_directives(SENTINEL_PORT) | client_auth_directive(tls.client_auth) if tls else plain
     lines = (
@@ -82,6 +83,7 @@ def _config_file(tls: Tls | None) -> str:
         "daemonize no",
         'logfile ""',
         'pidfile ""',
+        f"maxmemory-clients {_client_buffers(args)}",
         "sentinel resolve-hostnames yes",
         "sentinel announce-hostnames yes",
         f"sentinel announce-port {SENTINEL_PORT}",
@@ -90,6 +92,16 @@ def _config_file(tls: Tls | None) -> str:
         "",
     )
     return "\n".join(lines)
+
+
+def _client_buffers(args: SentinelArgs) -> int:
+    """Return the bytes of all client buffers above which the largest are disconnected, or 0 without a memory limit.
+
+    A client can hold about 160 kB before it authenticates. The rest of the limit is for what Valkey does not count:
+    fragmentation, TLS and the kernel's sockets (ADR 0016).
+    """
+    limit = args.resources.limits.memory
+    return size_bytes(limit) // 4 if limit else 0
 
 
 def _users_file(*, anonymous: bool) -> str:
@@ -156,7 +168,7 @@ class SentinelPods:
     @property
     def code(self) -> Code:
         """The scripts and the configuration files."""
-        return sentinel_code(self.set_name, config_data(self.args.tls, anonymous=self.args.anonymous_discovery))
+        return sentinel_code(self.set_name, config_data(self.args))
 
 
 def pod_template(pods: SentinelPods, revision: str = "") -> PodTemplateSpecArgsDict:

@@ -14,6 +14,7 @@ import valkey
 from dev.local.toolchain.servers import cli
 from tests.dataplane.servers import binary
 from tests.passwords import mount_secret
+from valkey_components.args.sentinel import SentinelArgs
 from valkey_components.manifests.pod.code import sentinel_code
 from valkey_components.manifests.sentinel import config_data
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
@@ -39,12 +40,12 @@ class SentinelPod:
         anonymous: bool = False,
     ) -> None:
         self.folder, self.line, self.address = folder, line, address
-        self.port = _free_port(address)
+        self.port = free_port(address)
         self.pod = f"sessions-sentinel-{ordinal}"
         self.host = host or f"{self.pod}.sessions-sentinel.data.svc"
         for name in ("config", "secrets", "data"):
             (folder / name).mkdir(parents=True)
-        files = sentinel_code("sessions-sentinel", config_data(anonymous=anonymous)).texts
+        files = sentinel_code("sessions-sentinel", config_data(SentinelArgs(anonymous_discovery=anonymous))).texts
         replacements = {
             # This changes both the listening port and the announced port.
             "port 26379": f"port {self.port}",
@@ -199,7 +200,7 @@ def has_quorum(pod: SentinelPod) -> bool:
         return False
 
 
-def _free_port(address: str) -> int:
+def free_port(address: str) -> int:
     with socket.socket() as probe:
         probe.bind((address, 0))
         return int(probe.getsockname()[1])
