@@ -30,7 +30,11 @@ SELF_CHECK_PATH = "/self-check"
 METRICS_PORT = 9380
 """The HTTP port for Prometheus."""
 EXPORTER_PORT = 9121
-"""The HTTP port of the exporter sidecar."""
+"""The HTTP port with the metrics of the exporter sidecar."""
+EXPORTER_LOOPBACK = ("127.0.0.1", 9381)
+"""The address and port of an exporter for which the agent serves `EXPORTER_PORT`."""
+EXPORTER_PROXY_VARIABLE = "AGENT_EXPORTER_PROXY"
+"""The variable that is set if `Environment.proxies_exporter` holds."""
 EXPORTER_PASSWORD_VARIABLE = "AGENT_EXPORTER_PASSWORD_FILE"  # noqa: S105 - the name of a variable
 """The variable with the path of the exporter's password file. It is set only if the Pod has an exporter."""
 HOSTS_VARIABLE = "AGENT_HOSTS_FILE"
@@ -81,6 +85,7 @@ class Environment:
         sentinel_name: The name under which the Sentinels monitor the replication group.
         sentinel_secret: The directory of the Sentinel set's mounted system Secret.
         exporter_password_file: The file from which the exporter reloads its password, or None without an exporter.
+        proxies_exporter: Whether the exporter listens on `EXPORTER_LOOPBACK`, and the agent forwards scrapes to it.
         hosts_file: The file that the server of a replication group has as `/etc/hosts`, or None.
         spec_memory_limit: The server's memory limit in the Pod template in bytes, or None. The container's may differ.
         has_volume: Whether the Pod template belongs to a spec with `persistence`.
@@ -116,6 +121,7 @@ class Environment:
     sentinel_name: str = ""
     sentinel_secret: Path = Path("/etc/valkey-sentinel")
     exporter_password_file: Path | None = None
+    proxies_exporter: bool = False
     hosts_file: Path | None = None
     spec_memory_limit: int | None = None
     aof_checks_acl: bool = False
@@ -245,6 +251,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         sentinel_name=required("VALKEY_SENTINEL_NAME") if architecture == FAILOVER else "",
         sentinel_secret=Path(variables.get("VALKEY_SENTINEL_SECRET", "/etc/valkey-sentinel")),
         exporter_password_file=optional_path(EXPORTER_PASSWORD_VARIABLE),
+        proxies_exporter=bool(variables.get(EXPORTER_PROXY_VARIABLE)),
         hosts_file=optional_path(HOSTS_VARIABLE),
         has_volume=bool(variables.get(VOLUME_VARIABLE)),
         aof_checks_acl=bool(variables.get(AOF_ACL_VARIABLE)),

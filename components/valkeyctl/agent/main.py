@@ -14,11 +14,11 @@ from valkeyctl.agent import connectivity
 from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import SELF_CHECK_PATH, Environment, read_environment
-from valkeyctl.agent.http import AgentHttpServer, probe
+from valkeyctl.agent.http import AgentHttpServer, probe, wildcard_address
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.memory.guard import MemoryGuard
 from valkeyctl.agent.metrics.collector import metrics_server
-from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
+from valkeyctl.agent.metrics.exporter import ExporterPasswordSync, exporter_proxy
 from valkeyctl.agent.metrics.selfcheck import SelfCheck
 from valkeyctl.agent.readiness.eviction import EvictionLabeler
 from valkeyctl.agent.readiness.lag import LagMeter
@@ -64,8 +64,7 @@ class Agent:
         routes[SELF_CHECK_PATH] = self._self_check.respond
         if "KUBERNETES_SERVICE_HOST" in os.environ:
             routes[connectivity.PATH] = connectivity.connectivity_route(os.environ, environment.agent_port)
-            # Listen on all addresses, because a port-forward connects to the Pod's loopback address.
-            address = "::" if ":" in address else "0.0.0.0"  # noqa: S104 - the Pod has its own network namespace
+            address = wildcard_address(address)
         self._http = AgentHttpServer(address, environment.agent_port, routes, log)
 
     def run(self) -> bool:
@@ -99,6 +98,8 @@ class Agent:
         if (file := self._environment.exporter_password_file) is not None:
             exporter = ExporterPasswordSync(self._environment, file, self._log)
             self._threads.start("exporter", API_HEARTBEAT_S, exporter.run)
+        if (proxy := exporter_proxy(self._environment, self._log)) is not None:
+            self._threads.start("exporter-proxy", HEARTBEAT_S, proxy.run)
         if (server := metrics_server(self._local, self._topology.gate, self._self_check)) is not None:
             self._threads.start("metrics", HEARTBEAT_S, server.run)
 

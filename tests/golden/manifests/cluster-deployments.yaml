@@ -121,7 +121,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: a33fcdfe337a8676+8811f5fc8d9159c0
+        valkeyctl/revision: 3bfe73690148b586+25ce4f042fcce929
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -260,6 +260,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -338,6 +340,8 @@ spec:
           value: cache-s0-0.cache-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -584,7 +588,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: a33fcdfe337a8676+8811f5fc8d9159c0
+        valkeyctl/revision: 3bfe73690148b586+25ce4f042fcce929
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -723,6 +727,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -801,6 +807,8 @@ spec:
           value: cache-s0-1.cache-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

@@ -431,7 +431,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 14d2bbc4daa5b26d+8ead23deeec3396f
+        valkeyctl/revision: 0b6d02dd8391abf5+62d6d8d4b7026840
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -569,6 +569,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -646,6 +648,8 @@ spec:
           value: $(POD_NAME).archive-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

@@ -386,7 +386,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 4abefd398963ae85+b0976061386ec0c7
+        valkeyctl/revision: 0c9bd79f8fa0b226+00529f88ef6f236f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -524,6 +524,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -601,6 +603,8 @@ spec:
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -844,7 +848,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 4abefd398963ae85+b0976061386ec0c7
+        valkeyctl/revision: 0c9bd79f8fa0b226+00529f88ef6f236f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -982,6 +986,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1059,6 +1065,8 @@ spec:
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1302,7 +1310,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 4abefd398963ae85+b0976061386ec0c7
+        valkeyctl/revision: 0c9bd79f8fa0b226+00529f88ef6f236f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1440,6 +1448,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1517,6 +1527,8 @@ spec:
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

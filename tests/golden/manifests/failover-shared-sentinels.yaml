@@ -1003,7 +1003,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 7654422bc3eff873+09c8723d5443dbec
+        valkeyctl/revision: c6d68610bb6c4a28+150b1e92f15dd201
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1151,6 +1151,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1234,6 +1236,8 @@ spec:
           value: $(POD_NAMESPACE).carts
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1492,7 +1496,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 4df29760ba185360+2ee4359b54bdd7cd
+        valkeyctl/revision: d52985a744e0fc0e+37af0390bd583040
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1640,6 +1644,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1723,6 +1729,8 @@ spec:
           value: $(POD_NAMESPACE).orders
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

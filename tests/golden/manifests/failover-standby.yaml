@@ -812,7 +812,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 1a1bf349d5bdfef0+33e2a65ca58bc050
+        valkeyctl/revision: fa4ad28ad274ad0c+3883557b194e8ffc
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -960,6 +960,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1043,6 +1045,8 @@ spec:
           value: $(POD_NAMESPACE).carts
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

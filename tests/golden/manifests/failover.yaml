@@ -1663,7 +1663,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 8a276a77bb12158e+0795e0d9d14f9d0f
+        valkeyctl/revision: 69f440c31d914304+74375e4e37c41e21
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1824,6 +1824,8 @@ spec:
           value: /etc/valkey-tls/tls.key
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1914,6 +1916,8 @@ spec:
           value: redis-master
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

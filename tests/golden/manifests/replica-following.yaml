@@ -803,7 +803,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: a0b137d4726d1bcd+86a825bc513ebbce
+        valkeyctl/revision: 69b0f078da93886b+38f6671c97b3d898
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -949,6 +949,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1030,6 +1032,8 @@ spec:
           value: '10'
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

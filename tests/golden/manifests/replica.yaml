@@ -1043,7 +1043,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 4d9c4acb737e5c65+68e7efd2e592b25d
+        valkeyctl/revision: a813d9dd80d4cdd5+2f5f2e64ce1a9e6e
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1189,6 +1189,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1270,6 +1272,8 @@ spec:
           value: '15'
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

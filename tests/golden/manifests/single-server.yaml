@@ -904,7 +904,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: eff94424710abfa4+50915bd257b170bd
+        valkeyctl/revision: 1b3e5fae81fe3b6f+1138ffced54d80d4
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1050,6 +1050,8 @@ spec:
           value: 4s
         - name: REDIS_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: REDIS_EXPORTER_WEB_LISTEN_ADDRESS
+          value: 127.0.0.1:9381
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef:
@@ -1131,6 +1133,8 @@ spec:
           value: '10'
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: AGENT_EXPORTER_PROXY
+          value: 'yes'
         - name: POD_UID
           valueFrom:
             fieldRef:

@@ -201,8 +201,9 @@ def test_reference_lists_exactly_the_served_metrics(tmp_path: Path, monkeypatch:
     assert {(name, kind.lower()) for name, kind in re.findall(r"^\| `(\w+)` \| (\w+) ", page, re.MULTILINE)} == served
 
 
+@pytest.mark.parametrize("proxied", [False, True])
 def test_exporter_reloads_once_per_password_and_after_a_failure(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, proxied: bool
 ) -> None:
     file, loaded, statuses = tmp_path / "passwords.json", [], iter([200, 500, 200])
 
@@ -212,10 +213,13 @@ def test_exporter_reloads_once_per_password_and_after_a_failure(
 
     log, stopping = Log(to=io.StringIO()), threading.Event()
     server = AgentHttpServer("127.0.0.1", 0, {"/-/reload": reload}, log)
-    monkeypatch.setattr(exporter, "EXPORTER_PORT", server.server_address[1])
+    if proxied:
+        monkeypatch.setattr(exporter, "EXPORTER_LOOPBACK", server.server_address)
+    else:
+        monkeypatch.setattr(exporter, "EXPORTER_PORT", server.server_address[1])
     monkeypatch.setattr(exporter, "RELOAD_TIMEOUT_S", 60)
     threading.Thread(target=server.run, args=(Worker(stopping),), daemon=True).start()
-    sync = exporter.ExporterPasswordSync(replace(ENVIRONMENT, run=tmp_path), file, log)
+    sync = exporter.ExporterPasswordSync(replace(ENVIRONMENT, run=tmp_path, proxies_exporter=proxied), file, log)
     for password in (b"one", b"one", b"two", b"two", b"two"):
         AppliedConfig(tmp_path).write_passwords("_exporter", Passwords(password, (), password))
         sync.sync()

@@ -62,6 +62,31 @@ def test_exporter_has_no_probe_and_only_its_own_password(failover: Program, work
     assert {mount["name"] for mount in container.get("volumeMounts", ())} <= {"exporter", "tls"}
 
 
+def is_proxied(program: Program, workload: str) -> bool:
+    """Return whether the exporter listens on the loopback address, and assert that the agent then serves its port."""
+    template = json.dumps(program.template(workload))
+    on_loopback = "127.0.0.1:9381" in template
+    assert on_loopback == ("AGENT_EXPORTER_PROXY" in template)
+    return on_loopback
+
+
+def test_exporter_of_a_server_is_behind_the_agent(failover: Program) -> None:
+    assert is_proxied(failover, "sessions-s0")
+    assert not is_proxied(failover, "sessions-sentinel")
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {"exporter": {"args": ["--web.listen-address=:9121"]}},
+        {"containers": [{"name": "metrics-exporter", "args": ["-tls-server-key-file", "/key"]}]},
+        {"containers": [{"name": "metrics-exporter", "env": [{"name": "REDIS_EXPORTER_BASIC_AUTH_USERNAME"}]}]},
+    ],
+)
+def test_exporter_with_its_own_http_settings_keeps_its_port(spec: dict[str, Any]) -> None:
+    assert not is_proxied(declare("replica", **spec), "sessions-s0")
+
+
 @pytest.mark.parametrize("scrapers", [None, [], [{"podSelector": {"matchLabels": {"app": "prometheus"}}}]])
 def test_network_policies_admit_scrapers_to_the_metrics_ports_only(scrapers: list[Any] | None) -> None:
     program = declare("failover", networking={"policy": {"clients": [], "scrapers": scrapers}})

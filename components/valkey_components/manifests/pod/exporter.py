@@ -2,15 +2,18 @@
 
 It has no probes, and is not a native sidecar, so the server starts and restarts regardless of it. Its settings are
 environment variables, which the user's `args` override.
+
+In a server Pod, the agent serves the exporter's port. The exporter's container still declares that port, because
+Prometheus derives the label `container` from the declaration.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from valkeyctl.agent.env import EXPORTER_PASSWORD_VARIABLE, EXPORTER_PORT
+from valkeyctl.agent.env import EXPORTER_LOOPBACK, EXPORTER_PASSWORD_VARIABLE, EXPORTER_PORT, EXPORTER_PROXY_VARIABLE
 from valkeyctl.agent.metrics.exporter import server_uri
 from valkeyctl.dataplane.auth.acl import EXPORTER
 from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE
@@ -50,14 +53,28 @@ _TLS_ENVIRONMENT = {
     "REDIS_EXPORTER_TLS_CLIENT_CERT_FILE": f"{TLS_DIR}/{CERT_FILE}",
     "REDIS_EXPORTER_TLS_CLIENT_KEY_FILE": f"{TLS_DIR}/{KEY_FILE}",
 }
+#: The prefixes of the flags and variables with which a user configures the exporter's own HTTP server.
+_LISTENER_FLAGS = ("web.", "tls-server-", "basic-auth-", "disable-scrape-endpoint")
+_LISTENER_VARIABLES = (
+    "REDIS_EXPORTER_WEB_",
+    "REDIS_EXPORTER_TLS_SERVER_",
+    "REDIS_EXPORTER_BASIC_AUTH_",
+    "REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT",
+)
 
 
 def with_exporter(pod: ServerPod) -> ServerPod:
     """Add the exporter to a server Pod, with the volume through which the agent passes it a rotated password."""
     mount: VolumeMountArgsDict = {"name": _VOLUME, "mount_path": _DIRECTORY}
+    environment = {"REDIS_PASSWORD_FILE": _PASSWORD_FILE}
+    agent_environment = {EXPORTER_PASSWORD_VARIABLE: _PASSWORD_FILE}
+    if not _has_custom_listener(pod):
+        host, port = EXPORTER_LOOPBACK
+        environment["REDIS_EXPORTER_WEB_LISTEN_ADDRESS"] = f"{host}:{port}"
+        agent_environment[EXPORTER_PROXY_VARIABLE] = "yes"
     container = _container(
         pod.spec.exporter,
-        {"REDIS_PASSWORD_FILE": _PASSWORD_FILE},
+        environment,
         [{**mount, "read_only": True}],
         port=CLIENT_PORT,
         secret=system_secret_name(pod.identity.instance),
@@ -66,11 +83,30 @@ def with_exporter(pod: ServerPod) -> ServerPod:
     volume: VolumeArgsDict = {"name": _VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}}
     return replace(
         pod,
-        agent_environment={EXPORTER_PASSWORD_VARIABLE: _PASSWORD_FILE},
+        agent_environment=agent_environment,
         agent_mounts=[*pod.agent_mounts, mount],
         sidecars=[*pod.sidecars, container],
         volumes=[*pod.volumes, volume],
     )
+
+
+def _has_custom_listener(pod: ServerPod) -> bool:
+    """Return whether the spec may change the exporter's HTTP server, so that the agent could not forward to it."""
+    patches = [*(pod.spec.containers or ()), *(pod.spec.init_containers or ())]
+    patch = next((item for item in patches if item["name"] == EXPORTER_CONTAINER), {})
+    if patch.get("command") or patch.get("envFrom"):
+        return True
+    flags = [*pod.spec.exporter.args, *_list_field(patch, "args")]
+    if any(str(flag).lstrip("-").startswith(_LISTENER_FLAGS) for flag in flags):
+        return True
+    names = [str(variable.get("name")) for variable in _list_field(patch, "env") if isinstance(variable, Mapping)]
+    return any(name.startswith(_LISTENER_VARIABLES) for name in names)
+
+
+def _list_field(patch: Mapping[str, Any], field: str) -> Sequence[Any]:
+    """Return a list from a container patch. A value of another type is ignored, because it is reported later."""
+    value = patch.get(field)
+    return value if isinstance(value, list | tuple) else ()
 
 
 def sentinel_exporter(settings: Exporter, set_name: str, *, tls: bool) -> ContainerArgsDict:

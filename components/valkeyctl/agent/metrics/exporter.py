@@ -1,4 +1,7 @@
-"""Delivery of a rotated password to the metrics exporter, without restarting it.
+"""The proxy in front of the metrics exporter, and the delivery of a rotated password to it.
+
+The exporter limits neither its connections nor their duration. Anyone who reaches it can get it OOM-killed, which makes
+the whole Pod unready. It therefore listens on the loopback address, behind the agent's limits (ADR 11).
 
 The exporter starts with the password from its environment, so it does not depend on the agent. An entry in its password
 file takes precedence, but it reads that file only on `GET /-/reload`. The file is on a memory volume that only these
@@ -8,12 +11,14 @@ two containers mount.
 from __future__ import annotations
 
 import json
+from contextlib import closing
 from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
-from valkeyctl.agent.env import EXPORTER_PORT, Environment
+from valkeyctl.agent.env import EXPORTER_LOOPBACK, EXPORTER_PORT, Environment
 from valkeyctl.agent.files import AppliedConfig, replace_file
-from valkeyctl.agent.http import Request, send_all
+from valkeyctl.agent.http import SCRAPE_LIMITS, AgentHttpServer, Request, Response, send_all, wildcard_address
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import EXPORTER
@@ -22,6 +27,13 @@ SOURCE = "exporter"
 INTERVAL_S = 5.0
 """Seconds between checks of the password. The previous one stays valid much longer."""
 RELOAD_TIMEOUT_S = 2.0
+SCRAPE_TIMEOUT_S = 60.0
+"""Seconds to wait for the exporter. It keeps working on an abandoned scrape, so a short timeout would pile them up."""
+MAX_SCRAPE_BYTES = 8 << 20
+"""The limit for the exporter's response, after the compression that the scraper has requested."""
+_PATHS: tuple[str, ...] = ("/", "/discover-cluster-nodes", "/health", "/metrics")
+_REQUEST_HEADERS = ("accept", "accept-encoding")
+_RESPONSE_HEADERS = ("content-type", "content-encoding")
 
 
 def server_uri(port: int, *, tls: bool, user: str = "") -> str:
@@ -29,6 +41,34 @@ def server_uri(port: int, *, tls: bool, user: str = "") -> str:
     scheme = "rediss" if tls else "redis"
     userinfo = f"{user}@" if user else ""
     return f"{scheme}://{userinfo}127.0.0.1:{port}"
+
+
+def exporter_proxy(environment: Environment, log: Log) -> AgentHttpServer | None:
+    """Return the server for `EXPORTER_PORT`, or None if the Pod needs none or the port is taken."""
+    if not environment.proxies_exporter:
+        return None
+    routes = dict.fromkeys(_PATHS, _forward)
+    try:
+        return AgentHttpServer(wildcard_address(environment.address), EXPORTER_PORT, routes, log, SCRAPE_LIMITS)
+    except OSError as error:
+        log.warning(SOURCE, f"cannot serve the exporter's metrics on port {EXPORTER_PORT}: {error}")
+        return None
+
+
+def _forward(request: Request) -> Response:
+    """Return the exporter's response to a GET of the request's path, or the status 502."""
+    headers = {name: value for name, value in request.headers.items() if name in _REQUEST_HEADERS}
+    try:
+        with closing(HTTPConnection(*EXPORTER_LOOPBACK, timeout=SCRAPE_TIMEOUT_S)) as connection:
+            connection.request("GET", request.path, headers=headers)
+            with connection.getresponse() as response:
+                body = response.read(MAX_SCRAPE_BYTES + 1)
+    except (OSError, HTTPException) as error:
+        return Response(HTTPStatus.BAD_GATEWAY, f"cannot query the exporter: {error}\n".encode())
+    if len(body) > MAX_SCRAPE_BYTES:
+        return Response(HTTPStatus.BAD_GATEWAY, f"the exporter's response exceeds {MAX_SCRAPE_BYTES} bytes\n".encode())
+    content_headers = {name: value for name, value in response.getheaders() if name.lower() in _RESPONSE_HEADERS}
+    return Response(response.status, body, content_headers)
 
 
 class ExporterPasswordSync:
@@ -59,7 +99,8 @@ class ExporterPasswordSync:
         except OSError as error:
             self._log.warning(SOURCE, f"cannot write the exporter's password file: {error}")
             return
-        reload = ((env.address, EXPORTER_PORT), Request("GET", "/-/reload"))
+        address = EXPORTER_LOOPBACK if env.proxies_exporter else (env.address, EXPORTER_PORT)
+        reload = (address, Request("GET", "/-/reload"))
         response = send_all({SOURCE: reload}, RELOAD_TIMEOUT_S).get(SOURCE)
         if response is None or response.status != HTTPStatus.OK:
             cause = "no response" if response is None else f"HTTP status {response.status}"
