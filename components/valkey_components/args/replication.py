@@ -25,6 +25,7 @@ from .instance import (
 )
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
+from .users import hello_channel_problems
 from .validation import ON_OR_OFF, Model, Ordinal, Problem, ShortString, between, fail, map_or
 
 
@@ -173,12 +174,13 @@ class FailoverSettings(ReplicationGroupSettings):
     )
 
     def _problems(self) -> Iterator[Problem]:
-        """Also yield the conflicts between the Sentinels' own `scheduling` keys and those that they inherit."""
+        """Also yield conflicts in the Sentinels' `scheduling`, and the users that could forge their messages."""
         yield from super()._problems()
         yield from _common_problems(self)
         for problem in scheduling_problems(sentinel_scheduling(self.sentinel.scheduling, self.scheduling)):
             reason = f"{problem.reason}. Sentinels inherit the keys of the instance's scheduling that they do not set"
             yield Problem(("sentinel", "scheduling", *problem.path), problem.value, reason)
+        yield from hello_channel_problems(self.users, self.config)
 
     @property
     def exposed_services(self) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Annotated
 
@@ -14,6 +14,7 @@ from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 
 from ..names import namespace_problem, user_connection_secret_name
+from .acl_rules import CONFIG_GET, PUBLISH, hello_problem, parse_selectors
 from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKey, SecretKeyName, checked, matching, unique
 
 #: A category, or a command with an optional subcommand. The server decides whether it exists.
@@ -83,7 +84,8 @@ class UserChannels(Model):
 
     patterns: PatternList = Field(
         default=(),
-        description="Glob patterns of channels on which the user may publish and subscribe.",
+        description="Glob patterns of channels on which the user may publish and subscribe. `*` excludes publishing "
+        "on `__sentinel__:hello`. In `failover`, any other pattern that would allow that is refused.",
         examples=[["notifications:*"]],
     )
 
@@ -155,30 +157,23 @@ class User(Model):
 
 Users = Annotated[Sequence[User], unique("name")]
 
-_INCLUDE_CONFIG_GET = ("config|get", "config", "@admin", "@dangerous", "@slow", "@all")
-_RULE_ALIASES = {"allcommands": "+@all", "nocommands": "-@all"}
-_SELECTOR = re.compile(r"(?<!\S)\((.*?)\)(?!\S)")
-
 
 def user_warnings(users: Sequence[UserSpec]) -> Iterator[str]:
     """Yield a warning for each enabled user that may run `CONFIG GET`, which ACL rules cannot limit to a setting."""
     for user in users:
-        selectors = (_SELECTOR.sub("", user.rules), *_SELECTOR.findall(user.rules))
-        if user.enabled and any(map(_allows_config_get, selectors)):
+        if user.enabled and any(selector.allows(CONFIG_GET) for selector in parse_selectors(user.rules)):
             yield (
                 f"user {user.name} may run CONFIG GET, which returns the replication password and so gives access to "
                 "all data. Deny config|get. For Spring Session, see docs/how-to/connect.md#use-spring-session"
             )
 
 
-def _allows_config_get(selector: str) -> bool:
-    """Return whether the last rule that covers the command allows it."""
-    rules = (_RULE_ALIASES.get(word, word) for word in reversed(selector.lower().split()))
-    return next((rule[0] == "+" for rule in rules if rule[0] in "+-" and rule[1:] in _INCLUDE_CONFIG_GET), False)
-
-
-_INCLUDE_PUBLISH = ("publish", "@pubsub", "@fast", "@all")
-_RESTRICT_PUBLISH = (*(f"-{name}" for name in _INCLUDE_PUBLISH), "nocommands", "resetchannels", "clearselectors")
+def hello_channel_problems(users: Sequence[User], config: Mapping[str, object]) -> Iterator[Problem]:
+    """Yield a problem for each enabled user that could forge the Sentinels' messages, given the `config` (ADR 16)."""
+    all_channels = "allchannels" in str(config.get("acl-pubsub-default")).lower()
+    for index, user in enumerate(users):
+        if user.enabled and (problem := hello_problem(_guarded_rules(user), all_channels_by_default=all_channels)):
+            yield Problem(("users", index), user.name, f"user {user.name} {problem}")
 
 
 def user_specs(instance: str, users: Sequence[User]) -> tuple[UserSpec, ...]:
@@ -209,15 +204,25 @@ def connection_secret_specs(
 
 def _user_spec(instance: str, user: User) -> UserSpec:
     passwords = user.password_secret or UserPasswords()
-    generated = _default_rules(user) if user.name == DEFAULT else _rules(user)
     return UserSpec(
         name=user.name,
         enabled=user.enabled,
         nopass=user.nopass,
         secret=(passwords.name or f"{instance}-users") if user.reads_secret else None,
         keys=tuple(passwords.keys or (user.name,)) if user.reads_secret else (),
-        rules=" ".join((*generated, *user.permissions.split())),
+        rules=_guarded_rules(user),
     )
+
+
+def _guarded_rules(user: User) -> str:
+    """Return all rules of a user. If they allow `PUBLISH` on every channel, that of the Sentinels is excluded."""
+    generated = _default_rules(user) if user.name == DEFAULT else _rules(user)
+    rules = " ".join((*generated, *user.permissions.split()))
+    root = parse_selectors(rules)[0]
+    if root.allows(PUBLISH) and "*" in root.channels:
+        # The guard comes last, so that no rule can undo it.
+        return " ".join((rules, *SENTINEL_CHANNEL_GUARD))
+    return rules
 
 
 def _rules(user: User) -> list[str]:
@@ -226,7 +231,6 @@ def _rules(user: User) -> list[str]:
         *_channel_rules(user.channels or UserChannels()),
         *_prefixed("+", user.commands.allow),
         *_prefixed("-", user.commands.deny),
-        *_publish_guard(user),
     ]
 
 
@@ -236,19 +240,7 @@ def _default_rules(user: User) -> list[str]:
     channels = _channel_rules(user.channels) if user.channels else ["&*"]
     allowed = _prefixed("+", user.commands.allow) or DEFAULT_COMMAND_RULES
     denied = _prefixed("-", user.commands.deny)
-    return [*keys, *channels, *allowed, *_publish_guard(user), *denied]
-
-
-def _publish_guard(user: User) -> Sequence[str]:
-    """Return the rules that exclude the Sentinels' channel, if the user may otherwise publish on every channel."""
-    is_default = user.name == DEFAULT
-    allowed = user.commands.allow
-    has_all_channels = "*" in user.channels.patterns if user.channels else is_default
-    may_publish = any(name.lower() in _INCLUDE_PUBLISH for name in allowed) if allowed else is_default
-    # The guard allows `PUBLISH` in a selector, which no other rule would restrict.
-    others = (*_prefixed("-", user.commands.deny), *user.permissions.split())
-    is_restricted = any(rule.lower() in _RESTRICT_PUBLISH for rule in others)
-    return SENTINEL_CHANNEL_GUARD if has_all_channels and may_publish and not is_restricted else ()
+    return [*keys, *channels, *allowed, *denied]
 
 
 def _key_rules(keys: UserKeys) -> list[str]:

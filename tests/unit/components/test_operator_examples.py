@@ -1,6 +1,7 @@
 """Tests that every example of valkey-operator's reference works unchanged in an instance, and has the same effect.
 
-Two differences are intended: Pods are spread by default, and the default termination grace period is longer.
+Three differences are intended: Pods are spread by default, the default termination grace period is longer, and a user
+with all channels cannot publish on that of the Sentinels.
 """
 
 import json
@@ -18,6 +19,7 @@ from tests.golden.render import record_config
 from tests.unit.components.recording import ARCHITECTURES
 from valkey_components.args.defaults import merge_defaults
 from valkey_components.settings import parse
+from valkeyctl.dataplane.auth.acl import SENTINEL_CHANNEL_GUARD
 
 Object = dict[str, Any]
 
@@ -67,4 +69,8 @@ def test_examples_take_effect_together(architecture: str) -> None:
     alice, bob, _ = json.loads(files["users.json"])
     assert (alice["enabled"], alice["secret"], alice["keys"]) == (True, "my-users-secret", ["alicepw"])
     assert alice["rules"] == "~app:* %R~shared:* &notifications:* +@read +@write +@connection -@admin -@dangerous"
-    assert (bob["enabled"], bob["nopass"], bob["rules"]) == (True, True, "+@all ~* &*")
+    assert (bob["enabled"], bob["nopass"], bob["rules"]) == (
+        True,
+        True,
+        " ".join(("+@all ~* &*", *SENTINEL_CHANNEL_GUARD)),
+    )

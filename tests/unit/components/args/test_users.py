@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from valkey_components import ClusterArgs
+from valkey_components import ClusterArgs, FailoverArgs
 from valkey_components.args.instance import name_problems
 from valkey_components.args.users import user_specs, user_warnings
 from valkey_components.args.validation import format_errors
@@ -67,7 +67,7 @@ def test_default_keeps_the_built_in_rules_that_its_entry_does_not_replace() -> N
         return specs({"name": "default", **entry})["default"].rules
 
     assert specs()["default"].rules == default(enabled=False) == built_in
-    assert default(commands={"deny": ["flushall"]}) == f"{built_in} -flushall"
+    assert default(commands={"deny": ["flushall"]}) == built_in.replace("-publish", "-flushall -publish")
     assert default(keys={"readWrite": ["app:*"]}) == built_in.replace("~*", "~app:*")
     assert default(commands={"allow": ["@read"]}) == "~* &* +@read"
 
@@ -126,6 +126,17 @@ def test_invalid_user_is_refused(user: dict[str, Any], path: str, fact: str) -> 
     assert line.startswith(f"users[0].{path} ")
     assert fact in line
     assert "hunter2" not in line
+
+
+@pytest.mark.parametrize("name", ["default", "app"])
+def test_pattern_that_matches_the_hello_channel_is_refused_only_with_sentinels(name: str) -> None:
+    user = {"name": name, "commands": {"allow": ["@pubsub"]}, "channels": {"patterns": ["news", "*:*"]}}
+    with pytest.raises(ValidationError) as raised:
+        FailoverArgs.model_validate({"users": [user]})
+    (line,) = format_errors(raised.value, FailoverArgs, "")
+    assert all(fact in line for fact in ("users[0]", f"user {name}", '"*:*"', '"[^_]*:*"'))
+    assert "&*:*" in specs(user)[name].rules
+    assert FailoverArgs.model_validate({"users": [{**user, "enabled": False}]})
 
 
 def test_duplicate_name_is_refused() -> None:

@@ -1,0 +1,149 @@
+"""The permissions of the users of a spec on real servers, compared with what the validation expects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import valkey
+from hypothesis import assume, example, given, settings
+from hypothesis import strategies as st
+from pydantic import ValidationError
+
+from tests.budget import examples
+from tests.core import VERSION_PARAMS
+from tests.dataplane.scaling import formed_spec
+from tests.dataplane.servers import PORT, Fleet
+from valkey_components import FailoverArgs
+from valkey_components.args.users import User, user_specs
+from valkeyctl.dataplane.auth import acl
+from valkeyctl.dataplane.model import Member
+
+pytestmark = pytest.mark.core
+APP = "app"
+FORGE = ("PUBLISH", acl.HELLO_CHANNEL, "forged")
+
+
+@dataclass(frozen=True)
+class Server:
+    """A server with an unrestricted `default` user, and the user `APP`."""
+
+    address: str
+    acl_file: Path
+
+    def run(self, *command: str, user: str = acl.DEFAULT) -> Any:
+        """Return the unparsed reply to a command."""
+        with valkey.Valkey(self.address, PORT, username=user, password=user, decode_responses=True) as client:
+            client.response_callbacks.clear()
+            return client.execute_command(*command)
+
+    def load(self, rules: str) -> bool:
+        """Give `APP` these rules through the ACL file, as an agent does. Return whether they are valid."""
+        self.acl_file.write_text(f"user {APP} on nopass resetchannels {rules}\n")
+        try:
+            self.run("ACL", "LOAD")
+        except valkey.ResponseError:
+            return False
+        return True
+
+    def allows(self, *command: str) -> bool:
+        """Return whether `APP` may run a command."""
+        return self.run("ACL", "DRYRUN", APP, *command) == "OK"
+
+
+@pytest.fixture(scope="module", params=VERSION_PARAMS)
+def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    acl_file = tmp_path_factory.mktemp("acl") / "users.acl"
+    acl_file.touch()
+    with Fleet(formed_spec(1, 0), request.param, {"aclfile": str(acl_file)}) as fleet:
+        fleet.start()
+        yield Server(fleet.servers[Member(0, 0)].address, acl_file)
+
+
+def rules_of(entry: dict[str, Any]) -> str:
+    """Return the rules for an entry of `users`."""
+    app, _default = user_specs("sessions", [User.model_validate({**entry, "name": APP})])
+    return app.rules
+
+
+def is_refused(permissions: str, **spec: Any) -> bool:
+    """Return whether a `failover` instance refuses a user with these rules."""
+    try:
+        FailoverArgs.model_validate({"users": [{"name": APP, "permissions": permissions}], **spec})
+    except ValidationError:
+        return True
+    return False
+
+
+RULES = st.sampled_from(
+    (
+        *("+PUBLISH", "+@pubsub", "+@fast", "+@all", "AllCommands", "+subscribe", "+publish|orders:new"),
+        *("+publish|__SENTINEL__:hello", "-publish", "-@pubsub", "-@fast", "-@slow", "nocommands"),
+        *("&*", "allchannels", "&**", "&*:*", "&orders:*", "&[^_]*:*", "&__SENTINEL__:*", "ResetChannels"),
+    )
+)
+SELECTORS = st.lists(RULES, max_size=4).map(lambda rules: f"({' '.join(rules)})")
+PERMISSIONS = st.lists(RULES | RULES | SELECTORS | st.just("clearselectors"), min_size=2, max_size=6).map(" ".join)
+GLOB_PARTS = st.sampled_from((*"**?[]^-\\_:aoz!", "[^", "[a-z]", "__sentinel__", "hello"))
+
+
+@settings(max_examples=examples(quick=60, full=3000), deadline=None)
+@given(permissions=PERMISSIONS, pubsub_default=st.sampled_from(("resetchannels", "allchannels")))
+@example(permissions="+@pubsub &*:*", pubsub_default="resetchannels")
+@example(permissions="+@pubsub &[^_]*:* (+psubscribe &*:*)", pubsub_default="resetchannels")
+@example(permissions="+publish|__SENTINEL__:hello &*", pubsub_default="resetchannels")
+@example(permissions='("+publish" "&\\x2a")', pubsub_default="resetchannels")
+@example(permissions='+publish &"*"', pubsub_default="resetchannels")
+@example(permissions="(+publish &*) clearselectors", pubsub_default="resetchannels")
+@example(permissions="(+@all ~a)", pubsub_default="resetchannels")
+@example(permissions="(+@all ~a)", pubsub_default="allchannels")
+def test_user_is_refused_exactly_if_it_could_forge_a_hello(
+    server: Server, permissions: str, pubsub_default: str
+) -> None:
+    ordinary = (("PUBLISH", "orders:new", "m"), ("PUBLISH", "_", "m"), ("PSUBSCRIBE", "*"))
+    server.run("CONFIG", "SET", "acl-pubsub-default", pubsub_default)
+    try:
+        assume(server.load(permissions))
+        as_written = [server.allows(*command) for command in ordinary]
+        assert server.load(rules_of({"permissions": permissions}))
+    finally:
+        server.run("CONFIG", "SET", "acl-pubsub-default", "resetchannels")
+    assert is_refused(permissions, config={"acl-pubsub-default": pubsub_default}) == server.allows(*FORGE)
+    assert [server.allows(*command) for command in ordinary] == as_written
+
+
+@settings(max_examples=examples(quick=60, full=5000), deadline=None)
+@given(pattern=st.lists(GLOB_PARTS, max_size=7).map("".join))
+@example(pattern="[^_]*:*")
+@example(pattern="[!_]*")
+@example(pattern="[z-A]*")
+@example(pattern="[a-]]*")
+@example(pattern="\\_*[o")
+@example(pattern="[é_]*")
+@example(pattern="orders:[é]*")
+def test_channel_pattern_is_refused_exactly_if_it_matches_the_hello_channel(server: Server, pattern: str) -> None:
+    permissions = f"(+publish &{pattern})"
+    assert server.load(permissions)
+    assert is_refused(permissions) == server.allows(*FORGE)
+
+
+@pytest.mark.parametrize("permissions", ["+@all ~* &*", "allchannels +@all -@pubsub +publish clearselectors"])
+def test_user_with_all_channels_cannot_forge_a_hello_from_a_script(server: Server, permissions: str) -> None:
+    publish = ("EVAL", "return server.call('PUBLISH', ARGV[1], 'forged')", "0")
+    assert not is_refused(permissions)
+    assert server.load(rules_of({"permissions": permissions}))
+    assert server.run(*publish, "orders:new", user=APP) == 0
+    with pytest.raises(valkey.ResponseError, match="channel"):
+        server.run(*publish, acl.HELLO_CHANNEL, user=APP)
+
+
+def test_sharded_message_does_not_reach_the_subscribers_of_the_hello_channel(server: Server) -> None:
+    """The guard therefore leaves `SPUBLISH` alone."""
+    server.run("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
+    with valkey.Valkey(server.address, PORT, single_connection_client=True) as sentinel:
+        sentinel.execute_command("SUBSCRIBE", acl.HELLO_CHANNEL)
+        assert server.run("SPUBLISH", acl.HELLO_CHANNEL, "forged") == 0
+        assert server.run(*FORGE) == 1
