@@ -7,7 +7,19 @@ from __future__ import annotations
 
 from typing import Any
 
-from .checks import access, data, images, network, passwords, pod_security, redundancy, resources, users
+from .checks import (
+    access,
+    data,
+    images,
+    network,
+    passwords,
+    patches,
+    permissions,
+    pod_security,
+    redundancy,
+    resources,
+    users,
+)
 from .model import Parameter, Rule
 
 
@@ -249,14 +261,26 @@ RULES: tuple[Rule, ...] = (
     ),
     Rule(
         "application-users",
-        "Application users must have a password, and must not be able to administer the servers.",
-        "a user that can run CONFIG, ACL or REPLICAOF can read the other users' credentials, and can delete or "
-        "copy all data",
-        "in `users`, replace `nopass` with a `passwordSecret`, and add `@admin` to `commands.deny`",
-        check=users.privileged_users,
-        parameters={"standbyUsers": _strings(["standby"], "The names of the users that may run PSYNC, for a standby.")},
+        "Application users must have a password, and no commands beyond those of the built-in `default` user.",
+        "the other commands reveal credentials or other users' data, disconnect clients, or control the server. "
+        "Categories such as `@connection` and `@write` include some of them",
+        "in `users`, replace `nopass` with a `passwordSecret`, add `@admin` and `migrate` to `commands.deny`, and do "
+        "not allow them again in `permissions`. If the user needs a command, add it to `allowed` in the profile",
+        check=permissions.privileged_users,
+        parameters={
+            "allowed": _strings(
+                [],
+                "Further approved commands, each as `<user>:<command>`, such as `monitoring:slowlog|get`. `*` is a "
+                "wildcard. A command that the pack does not know, such as a module's, needs an entry unless the user "
+                "denies `@admin` after it.",
+            ),
+            "standbyUsers": _strings(
+                ["standby"], "The names of the users that may run PSYNC and REPLCONF, for a standby."
+            ),
+        },
         valkey_only=True,
-        limitations="users of servers that the Valkey components did not create",
+        limitations="users of servers that the Valkey components did not create, and CONFIG GET, which "
+        "`no-config-get` reports",
     ),
     Rule(
         "no-config-get",
@@ -264,7 +288,7 @@ RULES: tuple[Rule, ...] = (
         "the command returns the replication password, with which a client can copy all data, whatever its own keys",
         "in `users`, deny `config|get`. For Spring Session, set `notify-keyspace-events` under `config`, and "
         "`spring.session.redis.configure-action=none` in the application",
-        check=users.config_readers,
+        check=permissions.config_readers,
         valkey_only=True,
         limitations="users of servers that the Valkey components did not create",
     ),
@@ -289,6 +313,37 @@ RULES: tuple[Rule, ...] = (
         parameters={"readOnlyRoot": _flag(default=True, description="Also require a read-only root filesystem.")},
     ),
     Rule(
+        "approved-patches",
+        "Patches and exporter arguments must be known to be harmless, or be approved in the profile.",
+        "a mount, a variable or an argument can give a container the agent's token or a password, or change the code "
+        "that a built-in container runs",
+        "remove the change from `containers`, `initContainers` or `exporter.args`, or review it and add its key to "
+        "`allowed` in the profile",
+        check=patches.unapproved_patches,
+        parameters={
+            "allowed": _strings(
+                [],
+                "The keys of approved changes, as a violation prints them, such as `uploader:secret:bucket-key`. `*` "
+                "is a wildcard. No entry is needed for a sidecar without Secrets or tokens, the timing of probes, "
+                f"`TZ`, or files below {', '.join(f'`{path}`' for path in patches.MOUNT_DIRECTORIES)}. "
+                "`checks/patches.py` has the full lists.",
+            )
+        },
+        valkey_only=True,
+        limitations="Pods that the Valkey components did not create, what webhooks or Pulumi transforms change, and "
+        "what an added container runs. It shares the Pod's network, so restrict its image with `approved-registries`",
+    ),
+    Rule(
+        "agent-writes-limited",
+        "An admission policy must limit what the agents write.",
+        "RBAC cannot restrict fields, so a compromised agent could otherwise redirect any Service of the namespace, "
+        "read another instance's data, or get other Pods deleted",
+        "set `agent.admissionPolicy: true`. If the deployer cannot get the cluster-wide permissions for that, give "
+        "each instance its own namespace, and add its workloads to `exempt` in the profile",
+        stack_check=access.unlimited_agents,
+        valkey_only=True,
+    ),
+    Rule(
         "network-policy",
         "A NetworkPolicy must restrict ingress, and the cluster bus must not be open to all sources.",
         "the cluster bus has no password, so any peer that reaches it can join the cluster or merge it with another",
@@ -306,6 +361,17 @@ RULES: tuple[Rule, ...] = (
         stack_check=network.open_client_ports,
         valkey_only=True,
         limitations="Pods that no NetworkPolicy selects; the `network-policy` rule reports those",
+    ),
+    Rule(
+        "metrics-port-restricted",
+        "The metrics ports must not be open to all sources.",
+        "they need no password, so any Pod in the Kubernetes cluster can otherwise read the metrics or overload them",
+        "list the namespace or Pods of your Prometheus in `networking.policy.scrapers`, or set it to `[]`. For other "
+        "workloads, add `from` to the NetworkPolicy's ingress rule",
+        stack_check=network.open_metrics_ports,
+        valkey_only=True,
+        limitations="container ports with other names than `metrics` and `agent-metrics`, and Pods that no "
+        "NetworkPolicy selects",
     ),
     Rule(
         "exposed-service",

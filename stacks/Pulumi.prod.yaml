@@ -11,8 +11,9 @@
 #      docker buildx imagetools inspect oliver006/redis_exporter:v1.99.0 --format '{{.Manifest.Digest}}'
 #      docker buildx imagetools inspect rclone/rclone:1.76.1 --format '{{.Manifest.Digest}}'
 # 4. Create a TLS Secret for each instance, or let cert-manager do it with `issuerRef`; see docs/how-to/enable-tls.md.
-# 5. List the namespaces or Pods of your applications under `networking.policy.clients`.
+# 5. List the namespaces or Pods of your applications under `networking.policy.clients`, and of Prometheus under `scrapers`.
 # 6. Set the bucket for `backup`, and create the Secret with its access key; see docs/how-to/back-up.md.
+# 7. Grant the deployer the cluster-wide permissions for `agent.admissionPolicy`; see docs/how-to/grant-permissions.md.
 # `make policy STACK=prod` and the workflows in examples/ci check this stack against policies/profiles/prod.json.
 config:
   valkey:kubernetes:
@@ -33,6 +34,9 @@ config:
         # Only Pods in the applications' namespace may connect.
         clients:
           - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: apps}}
+        # Only Pods in the namespace of Prometheus may read the metrics.
+        scrapers:
+          - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
     # Needs three Kubernetes nodes with zone labels. Add `nodeSelector` and `tolerations` for dedicated nodes.
     scheduling:
       node:
@@ -47,6 +51,8 @@ config:
     agent:
       image: "python:3.13.9-slim@sha256:0000000000000000000000000000000000000000000000000000000000000000"
       log: json
+      # Keeps a compromised agent from changing other Services and workloads. Needs Kubernetes 1.30.
+      admissionPolicy: true
     exporter:
       image: "oliver006/redis_exporter:v1.99.0@sha256:0000000000000000000000000000000000000000000000000000000000000000"
     # Each instance is stored under <namespace>/<instance> in the bucket.

@@ -17,6 +17,9 @@ config:
         # Only Pods in the applications' namespace may connect.
         clients:
           - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: apps}}
+        # Only Pods in the namespace of Prometheus may read the metrics.
+        scrapers:
+          - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
     persistence: {size: 2Gi}
     resources:
       requests: {cpu: 100m, memory: 512Mi}

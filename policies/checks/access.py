@@ -1,4 +1,4 @@
-"""Checks for TLS and for Services that are exposed outside the Kubernetes cluster."""
+"""Checks for TLS, for Services that are exposed outside the Kubernetes cluster, and for the agents' permissions."""
 
 from __future__ import annotations
 
@@ -7,9 +7,18 @@ from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
 from typing import Any
 
-from ..model import Context, Params, Resource, Violation
+from ..model import UNKNOWN, Context, Params, Resource, Violation
 from ..parsing import as_int, as_map, as_str, at, each, strings
-from ..pods import INSTANCE_LABEL, containers, instance_of, namespace_of, pod_spec, same_namespace, selects_pods
+from ..pods import (
+    INSTANCE_LABEL,
+    containers,
+    instance_of,
+    namespace_of,
+    pod_labels,
+    pod_spec,
+    same_namespace,
+    selects_pods,
+)
 from ..scope import selector_of, workloads_in_scope
 from ..server_config import command_directives, server_config, target_ports
 from ..servers import data_containers, data_workloads, is_sentinel, server_container, valkey_containers
@@ -115,3 +124,20 @@ def _tls_secret(workload: Resource, resources: Sequence[Resource]) -> str:
     }
     mounted = [volume for volume in each(pod_spec(workload), "volumes") if as_str(at(volume, "name")) in volumes]
     return min(strings(mounted, "secret", "secretName"), default="")
+
+
+def unlimited_agents(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:
+    """Report the components' instances that lack the admission policies for their agents."""
+    bindings = [
+        at(one.props, "metadata", "name") for one in resources if one.kind == "ValidatingAdmissionPolicyBinding"
+    ]
+    if UNKNOWN in bindings:
+        return
+    for workload in data_workloads(resources):
+        instance = as_str(at(pod_labels(workload), INSTANCE_LABEL))
+        namespace = as_str(namespace_of(workload))
+        if not (workload.is_from_component and instance and namespace):
+            continue
+        # One spec key creates all policies of an instance, and every topology has the one for Pods.
+        if f"valkey.{namespace}.{instance}.pods" not in bindings:
+            yield Violation(workload, f"no admission policy limits the agents of instance {instance}")

@@ -1,4 +1,4 @@
-"""Checks for NetworkPolicies: who can reach the client ports and the cluster bus."""
+"""Checks for NetworkPolicies: who can reach the client ports, the metrics ports and the cluster bus."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ BUS_PORT = 16379
 #: The bus ports of this project's clusters. The agent derives one from the namespace and name when the Pod starts.
 COMPONENT_BUS_PORTS = range(20_000, 30_000)
 SENTINEL_PORT = 26379
+_METRICS_PORT_NAMES = ("metrics", "agent-metrics")
 
 
 def network_policy(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
@@ -35,6 +36,15 @@ def open_client_ports(resources: Sequence[Resource], params: Params, _: Context)
         for port in _client_ports(workload, resources):
             for policy in _policies_that_open(range(port, port + 1), workload, resources):
                 yield Violation(policy, f"opens the client port ({port}) to all sources")
+
+
+def open_metrics_ports(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report NetworkPolicies that open the metrics port of an exporter or an agent to all sources."""
+    for workload in workloads_in_scope(resources, params):
+        ports = (port_number(name, workload) for name in _METRICS_PORT_NAMES)
+        for port in filter(None, ports):
+            for policy in _policies_that_open(range(port, port + 1), workload, resources):
+                yield Violation(policy, f"opens a metrics port ({port}) to all sources")
 
 
 def _ingress_policies(workload: Resource, resources: Sequence[Resource]) -> Iterator[tuple[Resource, bool | None]]:

@@ -1,8 +1,7 @@
-"""Checks for servers and ACL users that need no password, and for application users that can administer a server."""
+"""Checks for servers and ACL users that need no password."""
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -15,16 +14,6 @@ from ..server_config import command_directives, server_config, text_entries
 from ..servers import server_container
 
 _DEFAULT = "default"
-#: The key of the ConfigMap in which the Valkey components list an instance's application users.
-_USERS_FILE = "users.json"
-#: Commands that give control of a server, or a copy of all its data. They are in all of `_ADMIN_CATEGORIES`.
-_ADMIN_COMMANDS = (
-    *("acl|setuser", "acl|deluser", "config|set", "debug", "module|load", "monitor", "shutdown"),
-    *("failover", "psync", "replicaof", "slaveof", "sync"),
-    *("cluster|failover", "cluster|forget", "cluster|meet", "cluster|replicate", "cluster|reset", "cluster|setslot"),
-)
-_ADMIN_CATEGORIES = ("@all", "@admin", "@dangerous", "@slow")
-_SELECTOR = re.compile(r"(?<!\S)\((.*?)\)(?!\S)")
 #: Annotations that make a webhook inject secrets into Pods, for example the Vault agent injector:
 #: https://developer.hashicorp.com/vault/docs/deploy/kubernetes/injector/annotations
 _INJECTED = re.compile(r"(vault|bao|1password|secrets?|conjur|doppler)\S*/\S*inject", re.IGNORECASE)
@@ -157,53 +146,3 @@ def _env_has_secret(container: Any) -> bool:
     if has_unknown([variables, env_from]) or any(map(is_secret_reference, strings(variables, "value"))):
         return True
     return any(each(variables, "valueFrom", "secretKeyRef")) or any(each(env_from, "secretRef"))
-
-
-def privileged_users(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
-    """Report enabled application users that need no password, or that may run administrative commands."""
-    for user in _application_users(resource):
-        if at(user, "nopass"):
-            yield Violation(resource, f"user {at(user, 'name')} needs no password")
-        permitted = ("psync",) if at(user, "name") in params["standbyUsers"] else ()
-        if commands := _allowed_commands(user, [command for command in _ADMIN_COMMANDS if command not in permitted]):
-            named = ", ".join(command.replace("|", " ").upper() for command in commands[:3])
-            yield Violation(resource, f"user {at(user, 'name')} may run administrative commands, such as {named}")
-
-
-def config_readers(resource: Resource, _params: Params, _: Context) -> Iterator[Violation]:
-    """Report enabled application users that may run `CONFIG GET`."""
-    for user in _application_users(resource):
-        if _allowed_commands(user, ("config|get",)):
-            yield Violation(resource, f"user {at(user, 'name')} may read the replication password with CONFIG GET")
-
-
-def _application_users(resource: Resource) -> Sequence[Any]:
-    """Return the enabled users in the ConfigMap of an instance."""
-    text = as_str(at(resource.props, "data", _USERS_FILE)) if resource.kind == "ConfigMap" else ""
-    try:
-        return [user for user in each(json.loads(text)) if at(user, "enabled") is not False]
-    except ValueError:
-        return []
-
-
-def _allowed_commands(user: Any, commands: Sequence[str]) -> list[str]:
-    """Return the administrative `commands` that a user's ACL rules allow, either directly or in a selector.
-
-    Source: https://valkey.io/topics/acl/. Rules apply from left to right, and each selector starts with no commands.
-    """
-    rules = as_str(at(user, "rules"))
-    selectors = [_SELECTOR.sub("", rules), *_SELECTOR.findall(rules)]
-    return [command for command in commands if any(_allows(selector, command) for selector in selectors)]
-
-
-def _allows(rules: str, command: str) -> bool:
-    allowed = False
-    for word in rules.lower().split():
-        rule = {"allcommands": "+@all", "nocommands": "-@all", "reset": "-@all"}.get(word, word)
-        # `+debug|sleep` allows one first argument of a command that has no subcommands.
-        matches = rule[1:] in (*_ADMIN_CATEGORIES, command, command.partition("|")[0]) or rule.startswith(
-            f"+{command}|"
-        )
-        if rule[0] in "+-" and matches:
-            allowed = rule[0] == "+"
-    return allowed

@@ -1,4 +1,4 @@
-"""The permissions of the users of a spec on real servers, compared with what the validation expects."""
+"""The permissions of a spec's users on real servers, compared with what the validation and the policy pack expect."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
+from policies.checks.permissions import extra_commands
 from tests.budget import examples
 from tests.core import VERSION_PARAMS
 from tests.dataplane.scaling import formed_spec
 from tests.dataplane.servers import PORT, Fleet
+from tests.unit.policies.stack_files import monitoring_example
 from valkey_components import FailoverArgs
 from valkey_components.args.users import User, user_specs
 from valkeyctl.dataplane.auth import acl
@@ -147,3 +149,41 @@ def test_sharded_message_does_not_reach_the_subscribers_of_the_hello_channel(ser
         sentinel.execute_command("SUBSCRIBE", acl.HELLO_CHANNEL)
         assert server.run("SPUBLISH", acl.HELLO_CHANNEL, "forged") == 0
         assert server.run(*FORGE) == 1
+
+
+def test_policy_pack_reports_exactly_the_commands_that_default_lacks(server: Server) -> None:
+    """If this fails for a new version of Valkey, update `policies/commands.py`."""
+    names = server.run("COMMAND", "LIST")
+    with_subcommands = {name.partition("|")[0] for name in names if "|" in name}
+    commands = set(names) - with_subcommands
+    assert server.load(" ".join(acl.DEFAULT_RULES))
+    denied: set[str] = set()
+    for name, arity, *_ in server.run("COMMAND", "INFO", *commands):
+        words = name.split("|")
+        arguments = ["0"] * (abs(arity) - len(words))
+        if not server.allows(*words, *arguments):
+            denied.add(name)
+    assert {name for name in commands if extra_commands(f"+{name}")} == denied
+    for category in server.run("ACL", "CAT"):
+        members = set(server.run("ACL", "CAT", category))
+        assert set(extra_commands(f"+@{category}")) & commands == members & denied, category
+
+
+def test_documented_monitoring_user_reads_statistics_and_slow_commands_only(server: Server) -> None:
+    (entry,) = monitoring_example("yaml")["users"]
+    assert server.load(rules_of(entry))
+    server.run("CONFIG", "SET", "slowlog-log-slower-than", "0", "primaryauth", "replication-password")
+    server.run("ECHO", "v" * 200)
+    slow_log = str(server.run("SLOWLOG", "GET", "128", user=APP))
+    assert f"'{'v' * 128}..." in slow_log
+    assert "replication-password" not in slow_log
+    for command in ("PING", "CLIENT SETNAME a", "CLIENT LIST", "CLUSTER INFO", "LATENCY LATEST", "SLOWLOG LEN"):
+        server.run(*command.split(), user=APP)
+    info = server.run("INFO", user=APP)
+    assert all(f"\n{field}:" in info for field in ("maxmemory", "maxmemory_policy", "maxclients"))
+    for command in ("GET k", "SET k v", "SCAN 0", "CONFIG GET maxclients", "SLOWLOG RESET"):
+        assert not server.allows(*command.split())
+
+    assert not server.load(rules_of({**entry, "permissions": "+config|get|maxclients"}))
+    assert server.load(rules_of({**entry, "permissions": "+config|get"}))
+    assert "replication-password" in server.run("CONFIG", "GET", "primaryauth", user=APP)

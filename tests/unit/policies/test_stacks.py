@@ -19,9 +19,10 @@ from policies.scope import evaluate, evaluate_stack
 from policies.server_config import server_config
 from policies.servers import is_sentinel
 from tests.budget import variants
+from tests.golden import render
 from tests.unit.components.recording import record
 from tests.unit.policies.objects import resource
-from tests.unit.policies.stack_files import CHECKOUT, Config, config_of
+from tests.unit.policies.stack_files import CHECKOUT, Config, config_of, monitoring_example
 from valkey_components import create_instance
 from valkey_components.settings import parse
 from valkeyctl.kube.labels import BUS_PORTS, FIRST_BUS_PORT, bus_port
@@ -262,7 +263,29 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
         "PersistentVolumeClaim",
         "StorageClass scratch",
     ),
-    "an open client port": (_set("networking.policy", None), "client-port-restricted", "NetworkPolicy", "(6379)"),
+    "an open client port": (
+        _set("networking.policy.clients", None),
+        "client-port-restricted",
+        "NetworkPolicy",
+        "(6379)",
+    ),
+    "open metrics": (_set("networking.policy.scrapers", None), "metrics-port-restricted", "NetworkPolicy", "(9121)"),
+    "no admission policy": (_set("agent.admissionPolicy", None), "agent-writes-limited", "StatefulSet", "sessions"),
+    "the agent's token in the server": (
+        _set(
+            "containers",
+            [{"name": "server", "volumeMounts": [{"name": "agent-api", "mountPath": "/mnt", "readOnly": True}]}],
+        ),
+        "approved-patches",
+        "StatefulSet",
+        "changes: server:mount:agent-api\n",
+    ),
+    "exporter arguments that reveal its password": (
+        _set("exporter.args", ["-ping-on-connect", "--disable-scrape-endpoint=0", "-namespace", "$(REDIS_PASSWORD)"]),
+        "approved-patches",
+        "StatefulSet",
+        "changes: metrics-exporter:arg:$(REDIS_PASSWORD), metrics-exporter:arg:disable-scrape-endpoint\n",
+    ),
     "no TLS": (_without_tls, "tls", "StatefulSet", "TLS is disabled"),
     "a shared certificate": (_shared_certificate, "tls-secret-not-shared", "StatefulSet", "TLS Secret shared"),
     "no backup": (_set("backup", None), "backup-scheduled", "StatefulSet", "no backup destination"),
@@ -306,6 +329,25 @@ def test_every_backup_destination_passes_the_prod_profile(place: Config) -> None
     config["valkey:defaults"] |= {"shards": 1, "allowFewShards": True}
     _set("backup.destination", place)(config)
     assert violations_of("prod", config) == []
+
+
+@pytest.mark.parametrize("spec", render.spec_names())
+def test_generated_pods_need_no_approval(spec: str) -> None:
+    """A new variable, field or mount of a built-in container needs an entry in `policies/checks/patches.py`."""
+    rule = BY_NAME["approved-patches"]
+    for one in render.resources(spec):
+        child = Resource(f"urn:pulumi:x::valkey::valkey:index:Component${one.type}::x", one.type, one.name, one.inputs)
+        assert [found.detail for found in evaluate(rule, child, rule.params({}), Context({}, dict))] == []
+
+
+def test_documented_monitoring_user_passes_prod_with_the_documented_approval() -> None:
+    config = config_of("prod")
+    del config["valkey:instances"]["catalog"]
+    config["valkey:defaults"] |= {"shards": 1, "allowFewShards": True, **monitoring_example("yaml")}
+    ((rule, level, message),) = violations_of("prod", config)
+    assert (rule, level) == ("application-users", "mandatory")
+    assert ": latency|latest, slowlog|get, slowlog|len\n" in message
+    assert violations_of("prod", config, rules=monitoring_example("json")) == []
 
 
 def test_open_bus_port_of_a_component_is_reported() -> None:

@@ -27,6 +27,7 @@ CLUSTER = "cluster-enabled yes\n"
 NO_SECRET = [{"name": "config", "configMap": {"name": "cache-config"}}]
 SECRET_VARIABLE = [{"name": "P", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]
 INTERNAL = {"networking.gke.io/load-balancer-type": "Internal"}
+WITH_METRICS = with_server(ports=[{"name": "metrics", "containerPort": 9121.0}])
 BOTH_PORTS, PUBLIC = "tls-port 6380\nport 6379\n", "LoadBalancer"
 
 
@@ -105,14 +106,20 @@ BAD: Cases = {
         "single-line ACL file": one(files({"users": "user default on nopass ~* +@all"}), "users allows user"),
     },
     "application-users": {
-        "all commands": one(with_user("~* +@all"), "user app may run administrative commands, such as ACL SETUSER"),
+        "all commands": one(with_user("~* +@all"), "not approved for applications: acl|deluser"),
         "nopass": one(with_user("~* +@read", nopass=True), "user app needs no password"),
-        "allowed after the denial": one(with_user("+@all -@admin +CONFIG|set"), "such as CONFIG SET"),
-        "container command": one(with_user("+cluster"), "CLUSTER FAILOVER"),
-        "broad category": one(with_user("+@slow"), "administrative"),
-        "selector": one(with_user("+@read (~a +replicaof) -@admin"), "such as REPLICAOF"),
-        "replication": one(with_user("+info +psync +replconf"), "such as PSYNC"),
-        "first argument": one(with_user("+debug|sleep"), "such as DEBUG"),
+        "allowed after the denial": one(with_user("+@all -@admin +CONFIG|set"), ": config|set"),
+        "container command": one(with_user("+cluster"), "cluster|addslots"),
+        "broad category": one(with_user("+@slow"), " more"),
+        "selector": one(with_user("+@read (~a +replicaof) -@admin"), ": replicaof"),
+        "replication": one(with_user("+info +psync +replconf"), ": psync, replconf"),
+        "first argument": one(with_user("+debug|sleep"), ": debug"),
+        "password hashes": one(with_user("+acl|list"), ": acl|list"),
+        "connection category": one(with_user("+@connection"), ": client|kill"),
+        "write category": one(with_user("+@write -@admin"), ": migrate"),
+        "unknown names": one(with_user("+acl|future +@json +json.get"), ": @json, acl|future, json.get"),
+        "quoted rule": one(with_user('("+@all")'), "quotes"),
+        "approved for another user": one(with_user("+monitor"), ": monitor", allowed=["other:*"]),
     },
     "no-config-get": {
         "subcommand": one(with_user("+@all -@admin +config|get"), "user app may read the replication password"),
@@ -151,6 +158,9 @@ BAD: Cases = {
         "TLS port": opening(6380.0, "port 0\ntls-port 6380\n", "client port (6380)"),
         "Sentinel port": Case([*sentinels(3.0), network_policy({"ports": [{"port": 26379.0}]})], ["(26379)"]),
     },
+    "metrics-port-restricted": {
+        "no peers": Case([WITH_METRICS, network_policy({"ports": [{"port": 9121.0}]})], ["metrics port (9121)"]),
+    },
     "exposed-service": {
         "load balancer without TLS": exposing(service(PUBLIC), "LoadBalancer without TLS"),
         "NodePort without TLS or password": Case(
@@ -173,7 +183,11 @@ BAD: Cases = {
 
 GOOD: Cases = {
     "application-users": {
-        "administration denied": one(with_user("~* allcommands -@admin +role +client|list (&a +publish)")),
+        "administration denied": one(with_user("~* allcommands -@admin -migrate +role +client|list (&a +publish)")),
+        "categories without their dangerous commands": one(with_user("+@write +@connection -@dangerous +info")),
+        "first argument": one(with_user("+select|0")),
+        "module without administration": one(with_user("+json.get -@admin")),
+        "approved": one(with_user("+slowlog"), allowed=["app:slowlog|*"]),
         "standby": one(with_user("+info +psync +replconf", name="standby")),
         "disabled": one(with_user("+@all", enabled=False, nopass=True)),
     },
@@ -187,6 +201,9 @@ GOOD: Cases = {
             [statefulset(), network_policy({"from": [{"podSelector": {"matchLabels": {"a": "b"}}}]})]
         ),
         "only the metrics port is open": Case([statefulset(), network_policy({"ports": [{"port": 9121.0}]})]),
+    },
+    "metrics-port-restricted": {
+        "only the client port is open": Case([WITH_METRICS, network_policy({"ports": [{"port": 6379.0}]})]),
     },
     "tls": {"TLS only": Case([statefulset(), config_map()])},
     "default-user-closed": {
