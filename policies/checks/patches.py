@@ -48,12 +48,11 @@ MOUNT_DIRECTORIES = ("/mnt", "/modules", "/opt/modules")
 _SERVER_FIELDS = ("command", "preStop", "livenessProbe", "readinessProbe", "startupProbe")
 
 _EXPORTER = "metrics-exporter"
-#: The flags that select, name or protect metrics. None of them exports keys or settings, or changes the target.
+#: The flags that select or name metrics. None of them exports keys or settings, or changes the target or the listener.
 _EXPORTER_FLAGS = (
     *("append-instance-role-label", "connection-timeout", "exclude-*-metrics", "include-go-runtime-metrics"),
     *("include-metrics-for-empty-databases", "include-modules-metrics", "include-sentinel-peer-info"),
     *("include-system-metrics", "log-format", "namespace", "ping-on-connect", "redis-only-metrics", "set-client-name"),
-    *("tls-server-*-file", "web.telemetry-path"),
 )
 #: Regular expressions for the values that keep the exporter's password in the Pod. A patch can change or remove them.
 _EXPORTER_VALUES = {
@@ -61,11 +60,13 @@ _EXPORTER_VALUES = {
     "REDIS_USER": "_exporter",
     "REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT": "true",
 }
+_LISTEN_ADDRESS = "REDIS_EXPORTER_WEB_LISTEN_ADDRESS"
 _EXPORTER_ALLOWANCE = Allowance(
     volumes=("exporter", "tls"),
     fields=("args",),
     variables=(
         *_EXPORTER_VALUES,
+        _LISTEN_ADDRESS,
         *("REDIS_PASSWORD_FILE", "REDIS_EXPORTER_CONFIG_COMMAND", "REDIS_EXPORTER_CONNECTION_TIMEOUT"),
         *("REDIS_EXPORTER_EXCLUDE_*", "REDIS_EXPORTER_SKIP_TLS_VERIFICATION", "REDIS_EXPORTER_TLS_CLIENT_*"),
         *("GOGC", "GOMAXPROCS", "GOMEMLIMIT"),
@@ -212,6 +213,8 @@ def _exporter_additions(container: Any) -> Iterator[str]:
             yield f"env:{name}"
     if at(variables, "REDIS_PASSWORD", "valueFrom", "secretKeyRef", "key") != "_exporter":
         yield "env:REDIS_PASSWORD"
+    if _LISTEN_ADDRESS in variables and not as_str(at(variables, _LISTEN_ADDRESS, "value")).startswith("127.0.0.1:"):
+        yield f"env:{_LISTEN_ADDRESS}"
     for argument in strings(container, "args"):
         flag = argument.lstrip("-").partition("=")[0]
         if argument.startswith("-") and not _matches(flag, _EXPORTER_FLAGS):

@@ -53,6 +53,10 @@ BAD: Cases = {
         ),
         "hook": one(patched("server", lifecycle={"postStart": {}}), "server:field:postStart"),
         "file in the Pod's status": one(patched("agent", terminationMessagePath="/a"), "field:terminationMessagePath"),
+        "exporter on another port": one(
+            patched("metrics-exporter", env=[{"name": "REDIS_EXPORTER_WEB_LISTEN_ADDRESS", "value": ":80"}]),
+            "env:REDIS_EXPORTER_WEB_LISTEN_ADDRESS",
+        ),
         "exporter without its variables": one(
             patched("metrics-exporter"), "SCRAPE_ENDPOINT, metrics-exporter:env:REDIS_PASSWORD"
         ),
