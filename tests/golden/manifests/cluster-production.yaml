@@ -67,7 +67,7 @@ data:
       "enabled": true,
       "nopass": false,
       "keys": [],
-      "rules": "~* &* +@all -@admin -migrate +role +lastsave +client|list +cluster|replicas +cluster|slaves +module|list -publish (+publish resetchannels &[^_]* &_[^_]* &__[^s]* &__s[^e]* &__se[^n]* &__sen[^t]* &__sent[^i]* &__senti[^n]* &__sentin[^e]* &__sentine[^l]* &__sentinel[^_]* &__sentinel_[^_]* &__sentinel__[^:]* &__sentinel__:[^h]* &__sentinel__:h[^e]* &__sentinel__:he[^l]* &__sentinel__:hel[^l]* &__sentinel__:hell[^o]* & &_ &__ &__s &__se &__sen &__sent &__senti &__sentin &__sentine &__sentinel &__sentinel_ &__sentinel__ &__sentinel__: &__sentinel__:h &__sentinel__:he &__sentinel__:hel &__sentinel__:hell &__sentinel__:hello?*) -flushall"
+      "rules": "~* &* +@all -@admin -migrate +role +lastsave +client|list +cluster|replicas +cluster|slaves +module|list -flushall -publish (+publish resetchannels &[^_]* &_[^_]* &__[^s]* &__s[^e]* &__se[^n]* &__sen[^t]* &__sent[^i]* &__senti[^n]* &__sentin[^e]* &__sentine[^l]* &__sentinel[^_]* &__sentinel_[^_]* &__sentinel__[^:]* &__sentinel__:[^h]* &__sentinel__:h[^e]* &__sentinel__:he[^l]* &__sentinel__:hel[^l]* &__sentinel__:hell[^o]* & &_ &__ &__s &__se &__sen &__sent &__senti &__sentin &__sentine &__sentinel &__sentinel_ &__sentinel__ &__sentinel__: &__sentinel__:h &__sentinel__:he &__sentinel__:hel &__sentinel__:hell &__sentinel__:hello?*)"
      },
      {
       "name": "reports",
