@@ -23,8 +23,9 @@ from tests.dataplane.servers import NEWEST
 from tests.integration.backup.conftest import fake, s3
 from tests.integration.backup.instances import assert_exact_copy
 from tests.integration.backup.job_pod import MODULE, JobPod, job
-from valkeyctl.backup.manifest import find_backup, list_backups
+from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import EXIT_PERMANENT
+from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.storage import (
     AZURE,
     AZURE_KEY_VARIABLE,

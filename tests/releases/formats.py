@@ -20,6 +20,7 @@ from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.api import PATH, PeerApi
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.backup import manifest
+from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth import system_secret
 from valkeyctl.dataplane.auth.users import UserSpec
@@ -115,7 +116,7 @@ def _read_manifest(files: Mapping[str, Any]) -> manifest.Manifest:
         Path(folder, "name").mkdir()
         for name, document in files.items():
             Path(folder, "name", name).write_text(json.dumps(document))
-        return manifest.find_backup(DirectoryStorage(Path(folder)), "name")
+        return find_backup(DirectoryStorage(Path(folder)), "name")
 
 
 def _peer_messages(path: str, topic: str) -> Format:

@@ -72,6 +72,14 @@ TESTS: dict[str, dict[str, list[str]]] = {
         ],
         "Read Secrets through the API": [JOB_RBAC],
     },
+    "Write access to the backups' bucket or volume": {
+        "Make retention delete a backup by adding manifests without their files": [
+            "unit/backup/test_selection.py::test_manifests_without_their_files_displace_no_backup",
+        ],
+        "Make `latest` select a backup with a future date": [
+            "unit/backup/test_selection.py::test_future_date_is_reported_and_never_the_latest",
+        ],
+    },
     "Read access to the Pulumi state, its logs, Events or ConfigMaps": {
         "Obtain a password, a hash or a TLS key": [
             f"{ATTACKERS}::test_no_password_hash_or_tls_key_is_readable_outside_a_secret",

@@ -12,13 +12,13 @@ from pathlib import Path
 
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.manifest import find_backup
-from valkeyctl.backup.names import LATEST
+from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import check, restore
 from valkeyctl.backup.restore.origin import BackupOrigin, Origin, RdbOrigin
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.restore.target import Instance
+from valkeyctl.backup.selection import find_backup
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, Endpoint, Member
 from valkeyctl.kube.labels import SOURCE_SECRETS_DIR
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
@@ -41,6 +41,7 @@ def add_subcommands(add_parser: Callable[..., ArgumentParser]) -> None:
         origin.add_argument("--backup", metavar="NAME", help="a backup in the Job's storage, or `latest`")
         origin.add_argument("--rdb", metavar="FILE", help="an RDB file in the Job's storage")
         origin.add_argument("--source", metavar="HOST", help="a running server, or any node of a cluster")
+        parser.add_argument(ANY_INSTANCE_OPTION, action="store_true", help="`latest` may be of another instance")
         parser.add_argument("--sha256", default="", help="the expected checksum of the RDB file")
         parser.add_argument("--source-port", type=int, default=CLIENT_PORT)
         parser.add_argument("--source-user", default="")
@@ -60,7 +61,10 @@ def origin_of(job: Job, args: Namespace) -> Origin:
     scratch = job.scratch
     if args.rdb:
         return RdbOrigin(storage, args.rdb, args.sha256, scratch)
-    return BackupOrigin(storage, find_backup(storage, args.backup, creator=job.creator()), scratch)
+    backup = find_backup(
+        storage, args.backup, creator=job.creator(), any_instance=args.any_instance, warn=job.report.warn
+    )
+    return BackupOrigin(storage, backup, scratch)
 
 
 def instance_of(job: Job) -> Instance:
@@ -131,8 +135,11 @@ def _bootstrap(job: Job, args: Namespace) -> dict[str, object]:
 
 
 def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, object]:
+    creator = ""
+
     def record_start(dataset: Dataset) -> None:
-        nonlocal record
+        nonlocal record, creator
+        creator = dataset.creator
         # A Pod that was force-deleted from a frozen Kubernetes node can continue after its successor has finished.
         if read_lockout(*job.scope) is not LockoutState.DISCARDABLE:
             raise PermanentError("the restore cannot start", cause="the data may not be discarded", remedy=_RUN_UP)
@@ -142,4 +149,4 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
     keys, warnings = restore(origin_of(job, args), instance_of(job), job.report, record_start)
     record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=tuple(warnings))
     write_bootstrap_progress(*job.scope, record)
-    return {"backup": record.backup, "copiedKeys": keys, "warnings": warnings}
+    return {"backup": record.backup, "creator": creator, "copiedKeys": keys, "warnings": warnings}

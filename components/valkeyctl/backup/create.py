@@ -70,6 +70,9 @@ class BackupRun:
     earlier: list[Manifest] = field(init=False, default_factory=list[Manifest])
     #: The names of the instance's held backups, once the run is complete.
     held: list[str] = field(init=False, default_factory=list[str])
+    #: The start of the run, or the time on a server if that is earlier. Retention measures ages with it, so that a Job
+    #: whose clock is far ahead does not expire every backup.
+    earliest_time: datetime = field(init=False)
     _start: datetime = field(init=False, default_factory=lambda: datetime.now(UTC))
     _files: dict[int, ShardFile] = field(init=False, default_factory=dict[int, ShardFile])
     _ended_snapshots: Counter[int] = field(init=False, default_factory=Counter[int])
@@ -77,6 +80,7 @@ class BackupRun:
 
     def __post_init__(self) -> None:
         self.name = new_name(self._start)
+        self.earliest_time = self._start
 
     def run(self) -> Manifest:
         """Store the backup, and return its manifest. After an error or SIGTERM, it deletes what it has stored.
@@ -152,6 +156,7 @@ class BackupRun:
         else:
             stored = self._store_key_by_key(shard, primary, source)
         self._versions.add(server_version(source.info))
+        self.earliest_time = min(self.earliest_time, primary.time, source.time)
         role = "primary" if source.is_primary else "replica"
         contents = f"{pluralize(stored.keys, 'key')}, {format_bytes(stored.size_bytes)}"
         self.report.progress(f"stored {stored.file} from {role} {source.endpoint.pod}: {contents}")

@@ -36,6 +36,7 @@ class Dataset:
         databases: The key count of each non-empty database.
         memory_bytes: The memory that the keys and values use, in all shards together.
         backup: The name of the backup, or None for another origin.
+        creator: The instance that took the backup, or "" for another origin.
         encoding: The `encoding_settings` under which `memory_bytes` was measured, as far as they are known.
         slots: The slots of each shard, for the backup of a cluster.
     """
@@ -45,6 +46,7 @@ class Dataset:
     databases: Mapping[int, int]
     memory_bytes: int
     backup: str | None = None
+    creator: str = ""
     encoding: Mapping[str, str] = field(default_factory=dict[str, str])
     slots: tuple[str, ...] = ()
 
@@ -68,6 +70,7 @@ class Dataset:
             databases=_total(shard.databases for shard in manifest.shards),
             memory_bytes=manifest.memory_bytes,
             backup=manifest.name,
+            creator=manifest.creator,
             encoding=manifest.encoding,
             slots=tuple(shard.slots for shard in manifest.shards if shard.slots),
         )

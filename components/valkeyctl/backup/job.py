@@ -76,8 +76,7 @@ class Job:
 
     def creator(self) -> Creator:
         """Return the identity of the instance, which selects its backups. Raises KubeError."""
-        if not (owner := self.variables.get("INSTANCE_OWNER")):  # The command does not run for an instance.
-            return Creator("", "")
+        owner = self.required("INSTANCE_OWNER")
         return Creator.from_status(self.namespace, self.instance, owner, read_status(*self.scope))
 
     def storage(self) -> Storage:

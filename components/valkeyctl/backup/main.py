@@ -16,10 +16,11 @@ from typing import NoReturn
 from valkeyctl.backup import bootstrap
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.manifest import Manifest, find_backup, hold_path, list_backups, read_listing
+from valkeyctl.backup.manifest import Manifest, hold_path, list_backups, read_listing, with_adoptions
 from valkeyctl.backup.names import LATEST, MAX_SHRINK_PERCENT, RECORD_VARIABLE, SAFETY_SUFFIX, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
+from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.storage import Storage
 from valkeyctl.backup.verify import verify_backup, verify_destination
@@ -129,7 +130,7 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
         report.warn("retention is suspended until `pulumi up` completes or cancels the pending restore")
     else:
         with _warning_on_error(report):
-            delete_expired(storage, retention.expired(backup.earlier, manifest), report)
+            delete_expired(storage, retention.expired(backup.earlier, manifest, backup.earliest_time), report)
     return {**manifest.summary(), "location": storage.location}
 
 
@@ -180,7 +181,7 @@ def _list(job: Job, _args: argparse.Namespace) -> Result:
 
 def _verify(job: Job, args: argparse.Namespace) -> Result:
     storage = job.storage()
-    manifest = find_backup(storage, args.name, creator=job.creator(), allow_shrunken=True)
+    manifest = find_backup(storage, args.name, creator=job.creator(), allow_shrunken=True, warn=job.report.warn)
     _warn_if_shrunken(manifest, job.report)
     result = verify_backup(storage, manifest, job.scratch)
     if job.variables.get(RECORD_VARIABLE):
@@ -201,11 +202,15 @@ def _record_verification(job: Job, manifest: Manifest, *, is_latest: bool) -> No
 
 def _release(job: Job, args: argparse.Namespace) -> Result:
     storage = job.storage()
-    backups = [backup for backup in list_backups(storage) if not backup.name.endswith(SAFETY_SUFFIX)]
+    creator = job.creator()
+    stored = with_adoptions(read_listing(storage).readable)
+    # A hold protects the last good backup of an instance, so no other instance in the same path may end it.
+    series = {backup.series for backup in creator.own_backups(stored)}
+    backups = [backup for backup in stored if backup.series in series and not backup.name.endswith(SAFETY_SUFFIX)]
     held = [backup.name for backup in backups if backup.held]
     if args.name not in held:
         raise PermanentError(
-            f"backup {args.name} is not held",
+            f"backup {args.name} is not held for {creator}",
             remedy=f"Name a held backup: {', '.join(held)}." if held else "There is nothing to release.",
         )
     # The file goes last, so that an interrupted release can be repeated.

@@ -21,15 +21,14 @@ import re
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import astuple, dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from itertools import takewhile
 from pathlib import Path
 
-from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
+from valkeyctl.backup.names import NAME_PATTERN
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.storage import NotFoundError, Storage, StorageDeniedError, copy_to_file
-from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
@@ -39,7 +38,8 @@ MANIFEST_FILE = "manifest.json"
 HOLD_FILE = "hold"
 SHARD_FILE_PATTERN = r"shard-\d+\.rdb"
 _TIME_FORMAT = "%Y%m%d-%H%M%S"
-_MAX_LISTED_NAMES = 5
+#: The difference between the clocks of two machines that is still ordinary.
+_MAX_CLOCK_SKEW = timedelta(minutes=5)
 
 
 class InvalidManifestError(PermanentError):
@@ -126,8 +126,7 @@ class Manifest:
     @property
     def creator(self) -> str:
         """The instance that was backed up, such as `valkey/sessions (acme/valkey/prod/sessions)`."""
-        owner = f" ({self.owner})" if self.owner else ""
-        return f"{self.namespace}/{self.instance}{owner}"
+        return str(Creator(self.namespace, self.instance, self.owner))
 
     @property
     def start_time(self) -> datetime:
@@ -190,6 +189,11 @@ def start_time_of(name: str) -> datetime | None:
         return None
 
 
+def is_future(start: datetime) -> bool:
+    """Return whether no backup can have started at `start` yet, according to this machine's clock."""
+    return start > datetime.now(UTC) + _MAX_CLOCK_SKEW
+
+
 def write_manifest(storage: Storage, manifest: Manifest) -> None:
     """Write the manifest, which completes the backup."""
     stored = {key: value for key, value in encode(manifest).items() if key != "held"}
@@ -223,30 +227,41 @@ def hold_path(name: str) -> str:
 
 @dataclass(frozen=True)
 class Listing:
-    """The complete backups in a storage.
+    """The directories with a manifest in a storage.
 
     Attributes:
-        backups: The readable ones, oldest first.
-        unreadable: The error for each of the others, by name: its manifest is invalid, denied, or of a newer release.
+        readable: The manifests that could be read, oldest first.
+        excluded: The reason why a readable backup does not count, by name: it lacks a file, or has a future date.
+        unreadable: The error for each other manifest, by name: it is invalid, denied, or of a newer release.
     """
 
     location: str
-    backups: list[Manifest]
+    readable: list[Manifest]
+    excluded: Mapping[str, str]
     unreadable: Mapping[str, PermanentError]
+
+    @property
+    def backups(self) -> list[Manifest]:
+        """The backups that count, oldest first. Retention neither counts nor deletes any other."""
+        return with_adoptions([backup for backup in self.readable if backup.name not in self.excluded])
 
     def summary(self) -> dict[str, object]:
         """Return the result of `valkeyctl backup list`."""
-        backups = [backup.summary() for backup in self.backups]
-        return {"location": self.location, "backups": backups, "unreadable": list(self.unreadable)}
+        return {
+            "location": self.location,
+            "backups": [backup.summary() for backup in self.backups],
+            "excluded": [backup.summary() for backup in self.readable if backup.name in self.excluded],
+            "unreadable": list(self.unreadable),
+        }
 
 
 def list_backups(storage: Storage, warn: Callable[[str], None] | None = None) -> list[Manifest]:
-    """Return the readable backups of `read_listing`."""
+    """Return the backups of `read_listing` that count."""
     return read_listing(storage, warn).backups
 
 
 def read_listing(storage: Storage, warn: Callable[[str], None] | None = None) -> Listing:
-    """Read every manifest once. Each unreadable one is described to `warn`."""
+    """Read every manifest once. Each unreadable or excluded backup is described to `warn`."""
     paths = storage.files()
     manifests = list[Manifest]()
     unreadable = dict[str, PermanentError]()
@@ -257,80 +272,29 @@ def read_listing(storage: Storage, warn: Callable[[str], None] | None = None) ->
             continue  # Another Job has just deleted it.
         except (InvalidManifestError, StorageDeniedError) as error:
             unreadable[name] = error
-            if warn is not None:
-                warn(error.problem)
         else:
             unreleased = tuple(larger for larger in manifest.shrunk_from if hold_path(larger) in paths)
             manifests.append(replace(manifest, held=hold_path(name) in paths, shrunk_from=unreleased))
     manifests.sort(key=lambda manifest: (manifest.start_time, manifest.name))
-    return Listing(storage.location, with_adoptions(manifests), unreadable)
+    excluded = {backup.name: reason for backup in manifests if (reason := _exclusion_reason(storage, backup, paths))}
+    if warn is not None:
+        for error in unreadable.values():
+            warn(error.problem)
+        for name, reason in excluded.items():
+            warn(f"backup {name} does not count, and does not expire: {reason}")
+    return Listing(storage.location, manifests, excluded, unreadable)
 
 
-def find_backup(
-    storage: Storage, name: str = LATEST, *, creator: Creator | None = None, allow_shrunken: bool = False
-) -> Manifest:
-    """Return the backup `name`, or the newest one for `LATEST`.
-
-    If `creator` has backups, the newest is chosen among those. Raises NotFoundError, InvalidManifestError, or
-    PermanentError if it would have to choose among the backups of several instances, or if the newest has shrunk
-    and `allow_shrunken` is not set.
-    """
-    if name == LATEST:
-        listing = read_listing(storage)
-        backups = [backup for backup in listing.backups if not backup.name.endswith(SAFETY_SUFFIX)]
-        latest = _latest(storage, (creator and creator.own_backups(backups)) or backups) if backups else None
-        _refuse_unreadable_after(latest, listing)
-        if latest is not None:
-            if latest.shrunk_from and not allow_shrunken:
-                raise _shrunken_error(latest, backups)
-            return latest
-        raise NotFoundError(
-            f"there is no complete backup in {storage.location}",
-            remedy="Check `path`. It defaults to <namespace>/<instance>, so it must be set to read the backups of "
-            "another namespace or instance.",
-        )
-    names = backup_names(storage.files())
-    if name in names:
-        return read_manifest(storage, name)
-    raise NotFoundError(
-        f"there is no complete backup {name} in {storage.location}",
-        cause=f"the newest backups are {', '.join(names[-_MAX_LISTED_NAMES:])}" if names else "it has no backups",
-        remedy="Check the name and `path`.",
-    )
-
-
-def _refuse_unreadable_after(latest: Manifest | None, listing: Listing) -> None:
-    """Raise the error of an unreadable backup that may be newer than `latest`, because `LATEST` must not skip data."""
-    for name in sorted(listing.unreadable, reverse=True):
-        start = start_time_of(name)
-        if start is None:
-            continue
-        if latest is None or start >= latest.start_time.replace(microsecond=0):
-            error = listing.unreadable[name]
-            error.remedy += " To use an older backup instead, name it."
-            raise error
-
-
-def _latest(storage: Storage, backups: Sequence[Manifest]) -> Manifest:
-    """Return the last of `backups`, which are ordered oldest first. Raises PermanentError if their series differ."""
-    newest = {backup.series: backup for backup in backups}
-    if len(newest) == 1:
-        return backups[-1]
-    choices = sorted((f"{backup.name} of {backup.creator}" for backup in newest.values()), reverse=True)
-    raise PermanentError(
-        f"`{LATEST}` is ambiguous, because {storage.location} has the backups of several instances",
-        cause=f"their newest backups are {', '.join(choices[:_MAX_LISTED_NAMES])}",
-        remedy="Name a backup from `valkeyctl backup list`, and give each instance a `path` of its own.",
-    )
-
-
-def _shrunken_error(latest: Manifest, backups: Sequence[Manifest]) -> PermanentError:
-    compared = (backup for backup in backups if backup.name in (*latest.shrunk_from, latest.name))
-    return PermanentError(
-        f"`{LATEST}` is refused, because the newest backup is far smaller than an earlier one",
-        cause="; ".join(f"{one.name} has {pluralize(one.keys, 'key')} in {one.size_bytes:,} bytes" for one in compared),
-        remedy=f"Name the backup: {latest.shrunk_from[-1]} for the data before the drop, or {latest.name}.",
-    )
+def _exclusion_reason(storage: Storage, manifest: Manifest, sizes: Mapping[str, int]) -> str:
+    """Return why a backup does not count, or "". `sizes` is the result of `Storage.files`."""
+    if is_future(manifest.start_time):
+        return f"its date, {manifest.started_at}, is in the future, so a clock is wrong or its manifest was edited"
+    try:
+        for shard in manifest.shards:
+            require_size(storage, manifest, shard, sizes.get(manifest.path_of(shard)))
+    except PermanentError as error:
+        return error.problem
+    return ""
 
 
 def download(storage: Storage, manifest: Manifest, shard: ShardFile, target: Path, report: Operation = SILENT) -> None:
@@ -378,6 +342,10 @@ class Creator:
     kubernetes_cluster: str = ""
     last_backup: str = ""
 
+    def __str__(self) -> str:
+        owner = f" ({self.owner})" if self.owner else ""
+        return f"{self.namespace}/{self.instance}{owner}"
+
     @classmethod
     def from_status(cls, namespace: str, instance: str, owner: str, status: InstanceStatus | None) -> Creator:
         """Return the instance with the facts that its status records."""
@@ -402,22 +370,29 @@ class Creator:
         """Return the backups among which `latest` chooses: those of the instance's series.
 
         Before its first backup, the instance also gets every series in which its stack has a newer one. Only a person
-        can distinguish a rehearsal from a recovery there.
+        can distinguish a rehearsal from a recovery there. Without `owner`, as in a config file, only the names count.
         """
+        namesakes = [backup for backup in backups if self.has_same_names(backup)]
+        if not self.owner:
+            return namesakes
         own = self.series_in(backups)
         series = {own} & {backup.series for backup in backups}
         if not (series and self.last_backup):
             newer = takewhile(lambda backup: backup.series != own, reversed(backups))
             series |= {backup.series for backup in newer if self._has_same_owner(backup)}
-        return [backup for backup in backups if backup.series in series]
+        return [backup for backup in namesakes if backup.series in series]
+
+    def has_same_names(self, backup: Manifest) -> bool:
+        """Return whether `backup` is of an instance with this namespace and name."""
+        return (backup.namespace, backup.instance) == (self.namespace, self.instance)
 
     def _has_same_owner(self, backup: Manifest) -> bool:
         """Compare the namespace too, because a stack can have an instance of this name in each."""
-        return bool(self.owner) and (backup.owner, backup.namespace) == (self.owner, self.namespace)
+        return (backup.owner, backup.namespace) == (self.owner, self.namespace)
 
     def _continues(self, backup: Manifest) -> bool:
         """Return whether `backup` was taken by this instance, or by one that cannot exist any more."""
-        if (backup.namespace, backup.instance) != (self.namespace, self.instance):
+        if not self.has_same_names(backup):
             return False
         # One Kubernetes cluster cannot run two instances with these names. In another one, even the stack's name can
         # be that of a running original.

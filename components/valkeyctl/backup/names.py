@@ -4,6 +4,8 @@
 LATEST = "latest"
 #: Ends the name of the backup that precedes a restore in place. Such a backup is never `LATEST`, and never expires.
 SAFETY_SUFFIX = "-before-restore"
+#: The Job's option for a location that the spec names as the origin. Only there can `LATEST` be of another instance.
+ANY_INSTANCE_OPTION = "--any-instance"
 NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 
 #: The environment variable with the percentage by which a backup may be smaller than its predecessor, and its default.

@@ -45,18 +45,20 @@ class Retention:
     monthly: int | None = None
     max_age_days: int | None = None
 
-    def expired(self, backups: Sequence[Manifest], newest: Manifest) -> list[Manifest]:
+    def expired(self, backups: Sequence[Manifest], newest: Manifest, now: datetime | None = None) -> list[Manifest]:
         """Return those of `backups`, which are ordered oldest first, that expire now that `newest` is complete.
 
-        These are only older backups of the same series that are not held, and never `newest` itself.
+        These are only older backups of the same series that are not held, and never `newest` itself. Their ages are
+        measured at `now`, by default the start of `newest`.
         """
+        now = now or newest.start_time
         older = [backup for backup in backups if _precedes(backup, newest)]
         selected = self._selected([*older, newest])
         max_age = timedelta.max if self.max_age_days is None else timedelta(days=self.max_age_days)
         return [
             backup
             for backup in older
-            if not backup.held and (backup.name not in selected or newest.start_time - backup.start_time > max_age)
+            if not backup.held and (backup.name not in selected or now - backup.start_time > max_age)
         ]
 
     def _selected(self, backups: Sequence[Manifest]) -> set[str]:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from functools import cached_property
 
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
@@ -50,6 +51,11 @@ class ServerState(ServerInfo):
     def fields(self) -> Mapping[str, str]:
         """The `INFO` fields."""
         return self.info
+
+    @property
+    def time(self) -> datetime:
+        """The time of the observation, according to the server's clock."""
+        return datetime.fromtimestamp(int(self.info["server_time_usec"]) / 1e6, UTC)
 
     @property
     def migration_commands(self) -> tuple[str, ...]:

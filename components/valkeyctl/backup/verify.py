@@ -51,7 +51,7 @@ def verify_backup(storage: Storage, manifest: Manifest, scratch: Scratch) -> dic
         scratch.report.progress(f"verified {manifest.path_of(shard)}: {pluralize(keys, 'key')}")
         shards.append({"file": shard.file, "keys": keys, "expired": expired, "expected": shard.keys})
         total += keys
-    return {"backup": manifest.name, "keys": total, "shards": shards}
+    return {"backup": manifest.name, "creator": manifest.creator, "keys": total, "shards": shards}
 
 
 def downloaded_shard(

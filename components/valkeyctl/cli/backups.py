@@ -174,7 +174,8 @@ def print_backups(result: Mapping[str, Any]) -> None:
     """Print the result of `Backups.list` as one table per series, oldest first."""
     console = Console(soft_wrap=True, width=200)  # In a narrow terminal, rich would truncate the names.
     if not result["backups"]:
-        console.print(Text(f"No {'readable ' if result.get('unreadable') else ''}backups in {result['location']}."))
+        has_others = result.get("unreadable") or result.get("excluded")
+        console.print(Text(f"No {'usable ' if has_others else ''}backups in {result['location']}."))
         return
     console.print(Text(result["location"], style="bold"))
     for series, newest in {backup["series"]: backup for backup in result["backups"]}.items():
@@ -219,6 +220,8 @@ def print_verified(result: Mapping[str, Any]) -> None:
     """Print the result of `Backups.verify`: the key counts of each file, and a summary."""
     console = Console(soft_wrap=True)
     table = _table(["file"], ["keys", "expired"])
+    if creator := result.get("creator"):  # A Job of release 0.5 does not report it.
+        console.print(Text(f"instance {creator}"))
     if result["keys"] is None:
         console.print(Text(f"The checksums of backup {result['backup']} match. To load it too, install valkey-server."))
         return

@@ -14,8 +14,9 @@ from typing import Any, cast
 
 import yaml
 
-from valkeyctl.backup.manifest import download, find_backup, read_listing
+from valkeyctl.backup.manifest import Creator, download, read_listing
 from valkeyctl.backup.scratch import Scratch, server_arguments
+from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.storage import S3, SERVICES, URL_VARIABLE, DirectoryStorage, Storage, service_of
 from valkeyctl.backup.verify import verify_backup
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -50,6 +51,11 @@ class ConfiguredInstance:
     def namespace(self) -> str:
         """The namespace of the stack."""
         return str(_lookup(self.config, ("valkey:kubernetes", "namespace")) or DEFAULT_NAMESPACE)
+
+    @property
+    def creator(self) -> Creator:
+        """The identity of the instance. The file names neither the organization nor the project, so it has no owner."""
+        return Creator(self.namespace, self.name)
 
     @property
     def context(self) -> str | None:
@@ -140,10 +146,15 @@ def open_destination(url: str) -> Storage:
 
 @dataclass(frozen=True)
 class LocalBackups:
-    """The read-only operations of `Backups`, with the same results. They raise StorageError or PermanentError."""
+    """The read-only operations of `Backups`, with the same results. They raise StorageError or PermanentError.
+
+    Attributes:
+        creator: The instance whose latest backup is verified, or None if the user has named only the location.
+    """
 
     storage: Storage
     operation: Operation
+    creator: Creator | None = None
 
     def list(self) -> Mapping[str, Any]:
         """Return the `Listing.summary` of the storage."""
@@ -151,8 +162,8 @@ class LocalBackups:
 
     def verify(self, name: str) -> Mapping[str, Any]:
         """Check a backup's checksums and, if `valkey-server` is on PATH, load its files. Otherwise `keys` is None."""
-        manifest = find_backup(self.storage, name, allow_shrunken=True)
         report = self.operation
+        manifest = find_backup(self.storage, name, creator=self.creator, allow_shrunken=True, warn=report.warn)
         if manifest.shrunk_from:
             report.warn(f"backup {manifest.name} is far smaller than {', '.join(manifest.shrunk_from)}")
         with tempfile.TemporaryDirectory() as directory:
@@ -166,4 +177,4 @@ class LocalBackups:
             for shard in manifest.shards:
                 report.progress(f"checking {manifest.path_of(shard)}")
                 download(self.storage, manifest, shard, Path(directory, "shard.rdb"))
-        return {"backup": manifest.name, "keys": None, "shards": []}
+        return {"backup": manifest.name, "creator": manifest.creator, "keys": None, "shards": []}

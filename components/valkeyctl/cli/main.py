@@ -447,9 +447,9 @@ def _stored_backups(
         if instance and config_file:
             configured = local.ConfiguredInstance.read(config_file, instance)
             storage = local.open_configured(configured, kubeconfig, context, cleanup, output)
+            yield LocalBackups(storage, output, configured.creator)
         else:
-            storage = local.open_destination(destination or "")
-        yield local.LocalBackups(storage, output)
+            yield LocalBackups(local.open_destination(destination or ""), output)
 
 
 def _print_json(result: Mapping[str, Any]) -> None:

@@ -13,7 +13,7 @@ from dev.local.toolchain import rclone, servers
 from tests.e2e.harness import dataset, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import eventually
-from tests.e2e.harness.program import CONTEXT
+from tests.e2e.harness.program import CONTEXT, PulumiError
 from tests.e2e.harness.s3 import S3Server, s3_server
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.journeys.steps import assert_refused
@@ -85,6 +85,30 @@ class Production:
         ]
 
 
+def assert_tenant_must_name_the_origin(sandbox: Sandbox, prod: Production) -> None:
+    """Deploy a namesake in another namespace with the same `path`, and restore `latest` into it."""
+    namespace = f"{prod.namespace}-b"
+    destination = prod.s3.destination(path=f"{prod.namespace}/{INSTANCE}")
+    foreign_backup = f"{prod.backup['name']} of {prod.namespace}/{INSTANCE}"
+    tenant = sandbox.stack("tenant", namespace=namespace, config=tiny(replicas=0, backup={"destination": destination}))
+    prod.kube.create_namespace(namespace)
+    prod.s3.grant(namespace)
+    assert f"from another namespace: {foreign_backup}" in tenant.up(timeout_s=ROLLOUT_TIMEOUT_S).output
+    with pytest.raises(PulumiError, match="has no backup"):
+        tenant.valkeyctl("backup", "verify", INSTANCE, "-n", namespace)
+
+    tenant.merge(INSTANCE, bootstrap={"backup": {"name": "latest"}})
+    assert_refused(tenant.up(expect=None, timeout_s=ROLLOUT_TIMEOUT_S), "has no backup", foreign_backup)
+
+    # The second instance is a new cluster, so a Job also reads the backup's slot layout.
+    tenant.merge(INSTANCE, bootstrap=None)
+    tenant.change("clone", tiny(replicas=0, bootstrap={"backup": destination}))
+    assert f"read backup {foreign_backup}" in tenant.up(timeout_s=ROLLOUT_TIMEOUT_S).output
+    for instance, expected in ((INSTANCE, {}), ("clone", prod.data)):
+        with dataset.primaries(prod.kube, namespace, instance) as primaries:
+            assert dataset.read_fixed(primaries) == expected
+
+
 def test_namespace_is_lost_and_the_stack_is_renamed(sandbox: Sandbox, s3: S3Server) -> None:
     prod = Production(sandbox, s3, tiny(replicas=0, persistence={"size": "64Mi"}))
     prod.lose_namespace()
@@ -99,6 +123,7 @@ def test_namespace_is_lost_and_the_stack_is_renamed(sandbox: Sandbox, s3: S3Serv
     prod.stack.up()
     prod.assert_next_backup_replaces_the_last()
     assert "/renamed/" in prod.backup["owner"]
+    assert_tenant_must_name_the_origin(sandbox, prod)
 
 
 def test_kubernetes_cluster_is_lost(sandbox: Sandbox, s3: S3Server, tmp_path: Path) -> None:

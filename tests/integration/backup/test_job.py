@@ -23,9 +23,10 @@ from tests.integration.restore.harness import scratch_server
 from tests.s3 import S3Server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
-from valkeyctl.backup.manifest import find_backup, list_backups
+from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.names import RECORD_VARIABLE, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, Record
+from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundError
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState

@@ -42,6 +42,8 @@ def test_stack_config_or_destination_suffices(s3: S3Server, tmp_path: Path, monk
     assert all(fact in second for fact in ("stack acme/valkey/staging", staging.name))
     assert len(json.loads(runner.invoke(app, f"backup list --destination {files} --json").stdout)["backups"]) == 2
 
+    assert "lost/sessions has no backup" in runner.invoke(app, "backup verify sessions").stderr
+
     monkeypatch.setenv("AWS_ENDPOINT_URL", s3.endpoint)
     verify = f"backup verify {prod.name} --destination s3://{BUCKET}/lost/sessions"
     assert f"checksums of backup {prod.name} match" in runner.invoke(app, verify).stdout

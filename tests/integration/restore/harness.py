@@ -10,7 +10,7 @@ import tempfile
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -38,6 +38,7 @@ from valkeyctl.dataplane.model import Endpoint, Member
 
 PASSWORD = "two words\n"  # noqa: S105 - a test password
 BACKUP = "20261130-030000-4f9c"
+CREATOR = Creator("test", "sessions", "owner")
 LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() return 'hello' end)"
 #: An expiration time in the year 2096, in milliseconds.
 FAR_FUTURE_MS = 4_000_000_000_123
@@ -227,9 +228,7 @@ def store_backup(servers: Servers, directory: Path, name: str = BACKUP, **encodi
     """Back up the primaries as the product does, and rename the backup to `name`."""
     access = sources.Servers(lambda: endpoints_of(servers.primaries), lambda: Credentials(password=PASSWORD))
     storage = DirectoryStorage(directory)
-    manifest = BackupRun(
-        access, storage, Reporter(io.StringIO()), Creator("test", "sessions"), "cluster", encoding
-    ).run()
+    manifest = BackupRun(access, storage, Reporter(io.StringIO()), CREATOR, "cluster", encoding).run()
     (directory / manifest.name).rename(directory / name)
     return read_manifest(storage, name)
 
@@ -243,6 +242,9 @@ class LocalJob(Job):
 
     def endpoints(self) -> Mapping[Member, Endpoint]:
         return endpoints_of(self.members, self.port)
+
+    def creator(self) -> Creator:
+        return replace(CREATOR, namespace=self.variables.get("POD_NAMESPACE", CREATOR.namespace))
 
 
 @dataclass(frozen=True)

@@ -136,6 +136,7 @@ def test_verify_and_restore_count_keys_that_expired_after_the_backup(
     result = pod.run("verify", scratch=scratch).result
     assert result == {
         "backup": BACKUP,
+        "creator": "test/sessions (owner)",
         "keys": FILLED,
         "shards": [{"file": "shard-0.rdb", "keys": FILLED, "expired": 1, "expected": FILLED + 2}],
     }

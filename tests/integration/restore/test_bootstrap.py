@@ -13,8 +13,10 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -301,6 +303,32 @@ def test_restore_in_place_runs_once_per_token(damaged: Stage, capsys: Capture) -
     env.outs = {}
     env.create()
     assert (damaged.keys, len(damaged.safety_backups)) == (FILLED + 1, 2)
+
+
+def test_backup_of_another_tenant_is_restored_only_from_a_named_location(damaged: Stage, capsys: Capture) -> None:
+    damaged.declare(backup={}, inPlace={"token": "first"})
+    with pytest.raises(ValkeyctlError, match=f"(?s)has no backup.*{BACKUP} of test/sessions"):
+        damaged.env.update()
+    assert (damaged.keys, damaged.is_locked) == (1, False)
+    assert "test/sessions" in damaged.run("verify").error.cause
+    hold = damaged.pod.storage / BACKUP / "hold"
+    hold.touch()
+    assert "is not held" in damaged.run("release", BACKUP).error.what
+    assert hold.exists()
+
+    damaged.declare(backup=VOLUME, inPlace={"token": "first"})
+    damaged.env.update()
+    assert damaged.keys == FILLED
+    assert f"read backup {BACKUP} of test/sessions" in capsys.readouterr().err
+
+
+def test_job_with_a_wrong_clock_expires_no_backup_by_age(stage: Stage) -> None:
+    stage.env.create()
+    real = stage.run("create").result["name"]
+    with mock.patch("valkeyctl.backup.create.datetime") as clock:
+        clock.now.return_value = datetime(2099, 1, 1, tzinfo=UTC)
+        assert stage.run("create", "--max-age-days=30").result["name"].startswith("2099")
+    assert stage.run("verify").result["backup"] == real
 
 
 @pytest.mark.parametrize("in_place", [{}, {"inPlace": {"token": "first"}}], ids=["first", "in place"])

@@ -17,7 +17,6 @@ from valkeyctl.backup.manifest import (
     InvalidManifestError,
     Manifest,
     download,
-    find_backup,
     list_backups,
     read_listing,
 )
@@ -29,6 +28,7 @@ from valkeyctl.backup.retention import (
     delete_expired,
     has_shrunk,
 )
+from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageDeniedError, StorageError
 
 REPORT = Reporter(io.StringIO())

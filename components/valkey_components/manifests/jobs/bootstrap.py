@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from valkeyctl.backup.names import LATEST
+from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST
 from valkeyctl.backup.storage import URL_VARIABLE
 from valkeyctl.dataplane.auth.acl import RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
@@ -25,6 +25,7 @@ def bootstrap_cron_job_spec(identity: Identity, spec: Settings, bootstrap: Boots
 
     The Job has no deadline, because its duration depends on the data. `pulumi up` stops it if it stalls.
     """
+    options = [ANY_INSTANCE_OPTION] if _names_backup_location(bootstrap) else []
     bootstrap = bootstrap.with_default_storage(spec.backup)
     origin = _origin(bootstrap, identity.instance)
     secrets = _source_secrets(bootstrap.source) if bootstrap.source else []
@@ -34,7 +35,7 @@ def bootstrap_cron_job_spec(identity: Identity, spec: Settings, bootstrap: Boots
         identity=identity,
         spec=spec.model_copy(update={"resources": bootstrap.scratch_resources or spec.resources}),
         settings=bootstrap,
-        args=["bootstrap", f"--origin={origin}", *_origin_flags(bootstrap)],
+        args=["bootstrap", f"--origin={origin}", *_origin_flags(bootstrap), *options],
         storage=bootstrap.storage,
         read_only=True,
         user=RESTORE,
@@ -53,6 +54,7 @@ def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | No
     return BootstrapSpec(
         origin=_origin(bootstrap, instance),
         backup=bootstrap.backup.name if bootstrap.backup else "",
+        any_instance=_names_backup_location(spec.bootstrap_job),
         rdb=bootstrap.rdb.file if bootstrap.rdb else "",
         source=source_config(bootstrap.source) if bootstrap.source else None,
         location=location_of(storage, instance) if storage else "",
@@ -60,6 +62,11 @@ def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | No
         token=bootstrap.in_place.token if bootstrap.in_place else "",
         backup_first=bootstrap.in_place is None or bootstrap.in_place.backup_first,
     )
+
+
+def _names_backup_location(bootstrap: Bootstrap) -> bool:
+    """Return whether the user wrote a location in `bootstrap.backup`. Call it before `with_default_storage`."""
+    return bootstrap.backup is not None and bool(bootstrap.backup.places)
 
 
 def _origin(bootstrap: Bootstrap, instance: str) -> str:

@@ -413,14 +413,21 @@ def write_source(api: Api, namespace: str, instance: str, record: SourceRecord |
     api.merge(_path(namespace, instance), {"data": {"source": None if record is None else _json(record)}})
 
 
-def record_kubernetes_cluster(api: Api, namespace: str, instance: str) -> None:
-    """Record the UID of `kube-system` for the Jobs, if RBAC allows reading it. Idempotent. Raises KubeError.
+def read_kubernetes_cluster(api: Api) -> str:
+    """Return the UID of `kube-system`, or "" if RBAC does not allow reading it. Raises KubeError.
 
     Kubernetes has no cluster ID. OpenTelemetry's `k8s.cluster.uid` uses the same substitute.
     """
     with suppress(ApiForbiddenError, ApiNotFoundError):
-        uid = api.get(path_of("v1", "namespaces", None, "kube-system"))["metadata"]["uid"]
-        api.merge(_path(namespace, instance), {"data": {"kubernetesCluster": uid}})
+        return api.get(path_of("v1", "namespaces", None, "kube-system"))["metadata"]["uid"]
+    return ""
+
+
+def record_kubernetes_cluster(api: Api, namespace: str, instance: str) -> None:
+    """Record the result of `read_kubernetes_cluster` for the Jobs. Idempotent. Raises KubeError."""
+    if uid := read_kubernetes_cluster(api):
+        with suppress(ApiNotFoundError):
+            api.merge(_path(namespace, instance), {"data": {"kubernetesCluster": uid}})
 
 
 def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:

@@ -299,7 +299,7 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
     if desired.allow_data_loss or (spec is not None and spec.origin != desired.previous_origin):
         engine.warn(f"{desired.instance} existed before, and will {outcome}: {cause}")
         return
-    restore = "`bootstrap: {backup: {name: latest}}`" if backups else "`bootstrap` to a copy of the data"
+    restore = "`bootstrap: {backup: {name: <backup>}}`" if backups else "`bootstrap` to a copy of the data"
     raise ChangeRefusedError(
         f"the instance existed before, and would {outcome}",
         where=desired.instance,
@@ -310,14 +310,26 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
 
 
 def _earlier_backups(desired: AssignmentInputs, api: Api, engine: Engine) -> dict[str, str]:
-    """Return the contents of each backup that may be the instance's, by name and oldest first. Runs a Job."""
+    """Return the contents of each backup that may be the instance's, by name and oldest first. Runs a Job.
+
+    If there is none, warns of the backups that the instance may have taken in another namespace.
+    """
     names = (desired.namespace, desired.instance)
     listing = Backups(api, *names, engine).list()
+    # An incomplete or misdated backup also shows that the instance had data. Neither counts as the newest.
+    listed = [*listing.get("excluded", ()), *listing["backups"]]
     backups = {
         backup["name"]: describe_contents(backup["keys"], backup["sizeBytes"])
-        for backup in listing["backups"]
+        for backup in listed
         if (backup["namespace"], backup["instance"]) == names
     }
+    namesakes = {backup["namespace"]: backup["name"] for backup in listed if backup["instance"] == desired.instance}
+    if namesakes and not backups and desired.bootstrap is None:
+        found = sorted((f"{name} of {other}/{desired.instance}" for other, name in namesakes.items()), reverse=True)
+        engine.warn(
+            f"{desired.instance} starts empty, although {desired.backup_location} has backups from another namespace: "
+            f"{', '.join(found[:_MAX_LISTED_BACKUPS])}. If it has moved, name its backup in `bootstrap.backup.name`."
+        )
     # Only the name shows the age of an unreadable backup. The Job has logged a warning with the cause.
     newest = max(filter(start_time_of, backups), default="")
     return backups | {name: "unreadable" for name in listing["unreadable"] if name > newest}

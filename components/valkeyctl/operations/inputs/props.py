@@ -191,6 +191,7 @@ class BootstrapSpec:
     Attributes:
         origin: A description that identifies the data, such as "the latest backup in s3://backups/prod/sessions".
         backup: The name of a backup, or "latest".
+        any_instance: Whether "latest" may be a backup of another instance, because the spec names its location.
         rdb: The path of an RDB file in the storage.
         location: The URL of the storage, or "" for a source.
         bucket: The storage, or None if it is a PVC or there is none.
@@ -200,6 +201,7 @@ class BootstrapSpec:
 
     origin: str
     backup: str = ""
+    any_instance: bool = False
     rdb: str = ""
     source: SourceConfig | None = None
     location: str = ""

@@ -55,8 +55,24 @@ def test_backups_of_another_instance_do_not_stop_a_new_one(
 ) -> None:
     monkeypatch.setitem(BACKUP, "owner", owner)
     monkeypatch.setitem(BACKUP, "namespace", "staging")
-    check_first_contents(BACKED_UP, api, Mock(Engine), is_lost=False)
+    engine = Mock(Engine)
+    check_first_contents(BACKED_UP, api, engine, is_lost=False)
     assert jobs.created == 1
+    assert f"{NAME} of staging/{INSTANCE}" in engine.warn.call_args.args[0]
+
+
+def test_backups_under_another_name_cause_no_warning(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(BACKUP, "instance", "neighbor")
+    engine = Mock(Engine)
+    check_first_contents(BACKED_UP, api, engine, is_lost=False)
+    engine.warn.assert_not_called()
+
+
+def test_incomplete_backup_shows_that_the_instance_had_data(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(LISTING, "backups", [])
+    monkeypatch.setitem(LISTING, "excluded", [BACKUP])
+    with pytest.raises(ChangeRefusedError, match=NAME):
+        check_first_contents(BACKED_UP, api, Mock(Engine), is_lost=False)
 
 
 @pytest.mark.parametrize("bootstrap", [None, replace(SEED, backup=NAME)], ids=["empty", "older backup"])

@@ -18,8 +18,9 @@ from urllib.parse import urlsplit
 from valkeyctl.agent.server.datadir import RDB_HEADER_BYTES, parse_rdb_header
 from valkeyctl.agent.source.connection import read_password, tls_context
 from valkeyctl.backup.dataset import Dataset
-from valkeyctl.backup.manifest import Creator, find_backup
+from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.restore.source import Source
+from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -47,6 +48,7 @@ class Estimate:
 
     summary: str
     dataset: Dataset | None
+    warnings: tuple[str, ...] = ()
 
 
 def estimate(api: Api, spec: BootstrapSpec, creator: Creator) -> Estimate:
@@ -77,9 +79,11 @@ def _read(spec: BootstrapSpec, forwarder: Forwarder, creator: Creator) -> Estima
     storage = open_bucket(spec.bucket, forwarder, _RCLONE_SETTINGS)
     if spec.rdb:
         return _estimate_rdb(storage, spec.rdb)
-    manifest = find_backup(storage, spec.backup, creator=creator)
+    warnings: list[str] = []
+    manifest = find_backup(storage, spec.backup, creator=creator, any_instance=spec.any_instance, warn=warnings.append)
     dataset = Dataset.from_manifest(manifest)
-    return Estimate(f"{manifest.name}, taken at {manifest.started_at}, {dataset.describe()}", dataset)
+    summary = f"{manifest.name} of {manifest.creator}, taken at {manifest.started_at}, {dataset.describe()}"
+    return Estimate(summary, dataset, tuple(warnings))
 
 
 def _source(source: SourceConfig, forwarder: Forwarder) -> Source:

@@ -18,6 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from valkeyctl.backup.names import ANY_INSTANCE_OPTION
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
@@ -187,6 +188,8 @@ class BootstrapPhase:
             write_lockout(*self._scope, locked=True, discardable=True)
         result = self._run_job("the bootstrap")
         backup = result["backup"] or ""
+        if creator := result.get("creator"):
+            self.context.log(f"read backup {backup} of {creator}")
         keys = result["copiedKeys"]
         warnings = tuple(result["warnings"])
         return replace(planned, state=BootstrapState.VERIFIED, backup=backup, keys=keys, warnings=warnings)
@@ -276,7 +279,10 @@ def layout_of_backup(desired: AssignmentInputs, operation: Operation) -> Layout:
     if template is None or desired.bootstrap is None:
         return desired.layout  # The bootstrap reports the missing template.
     record_kubernetes_cluster(api, desired.namespace, desired.instance)  # `latest` depends on it.
-    job = job_from(template, f"{desired.instance}-layout", ["inspect", f"--backup={desired.bootstrap.backup}"])
+    arguments = ["inspect", f"--backup={desired.bootstrap.backup}"]
+    if desired.bootstrap.any_instance:
+        arguments.append(ANY_INSTANCE_OPTION)
+    job = job_from(template, f"{desired.instance}-layout", arguments)
     result = run_job(
         api, job, operation, action="the bootstrap", spec_key="bootstrap", stall_timeout_s=desired.timeout_s
     )

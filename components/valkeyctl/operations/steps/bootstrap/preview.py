@@ -19,10 +19,11 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout
-from valkeyctl.kube.records.status import read_status
+from valkeyctl.kube.records.status import read_kubernetes_cluster, read_status
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, kube_client
@@ -113,9 +114,7 @@ def _preview_origin(
 ) -> None:
     try:
         api = kube_client(desired.ref)
-        names = (desired.namespace, desired.instance)
-        status = read_status(api, *names) if spec.backup == LATEST else None
-        found = estimate(api, spec, Creator.from_status(*names, desired.owner, status))
+        found = estimate(api, spec, _creator(api, desired, spec))
     except NewerBackupError:
         raise
     except ValkeyctlError as error:
@@ -124,11 +123,23 @@ def _preview_origin(
             warn=not isinstance(error, NotReadableError),
         )
         return
+    for warning in found.warnings:
+        log.warn(warning)
     if found.dataset is None:
         log.log_planned(f"{action} ({found.summary}; size in memory unknown); {_CHECKED_LATER}")
     else:
         verdict, is_problem = _describe_fit(found.dataset, capacity)
         log.log_planned(f"{action} ({found.summary}); {verdict}", warn=is_problem)
+
+
+def _creator(api: Api, desired: AssignmentInputs, spec: BootstrapSpec) -> Creator:
+    """Return the identity with which the Job will select the latest backup. Raises KubeError."""
+    names = (desired.namespace, desired.instance)
+    if spec.backup != LATEST:
+        return Creator(*names, desired.owner)
+    creator = Creator.from_status(*names, desired.owner, read_status(api, *names))
+    # After the loss of a namespace, only the update records the Kubernetes cluster in the status.
+    return replace(creator, kubernetes_cluster=read_kubernetes_cluster(api) or creator.kubernetes_cluster)
 
 
 def _capacity(desired: AssignmentInputs) -> Capacity:

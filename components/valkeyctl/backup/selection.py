@@ -1,0 +1,142 @@
+"""The choice of the backup to restore or verify: the one with a given name, or `latest` (ADR 26).
+
+Where `latest` could return older data than expected, or the data of another instance, it raises an error instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from valkeyctl.backup.manifest import (
+    Creator,
+    Listing,
+    Manifest,
+    backup_names,
+    is_future,
+    read_listing,
+    read_manifest,
+    start_time_of,
+    with_adoptions,
+)
+from valkeyctl.backup.names import LATEST, SAFETY_SUFFIX
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.storage import NotFoundError, Storage
+from valkeyctl.dataplane.model import pluralize
+
+_MAX_LISTED_NAMES = 5
+
+
+def find_backup(
+    storage: Storage,
+    name: str = LATEST,
+    *,
+    creator: Creator | None = None,
+    any_instance: bool = False,
+    allow_shrunken: bool = False,
+    warn: Callable[[str], None] | None = None,
+) -> Manifest:
+    """Return the backup `name`, or the newest one for `LATEST`. Read-only. The keyword arguments apply to `LATEST`.
+
+    Args:
+        creator: The instance among whose backups to choose, or None to choose among all.
+        any_instance: Whether another instance's backups are used if `creator` has none. Set it only if the user has
+            named the location as the origin.
+        allow_shrunken: Whether the newest backup may be far smaller than an earlier one.
+        warn: Receives a message for each backup that does not count.
+
+    Raises:
+        NotFoundError: There is no such backup.
+        PermanentError: The newest backup is unreadable, incomplete or shrunken, or several instances qualify.
+        StorageError: The storage cannot be read.
+    """
+    if name != LATEST:
+        return _find_named(storage, name)
+    listing = read_listing(storage, warn)
+    # Incomplete backups stay in this list. To skip one would restore older data, and let a restore drill pass.
+    backups = with_adoptions([backup for backup in listing.readable if not is_future(backup.start_time)])
+    backups = [backup for backup in backups if not backup.name.endswith(SAFETY_SUFFIX)]
+    candidates = backups if creator is None else creator.own_backups(backups)
+    if any_instance and not candidates:
+        candidates = backups
+    _refuse_ambiguous(candidates, listing)
+    latest = candidates[-1] if candidates else None
+    _refuse_unreadable_after(latest, listing)
+    if latest is None:
+        raise _no_backup_error(creator, backups, listing)
+    if latest.name in listing.excluded:
+        raise _incomplete_error(candidates, listing)
+    if latest.shrunk_from and not allow_shrunken:
+        raise _shrunken_error(latest, backups)
+    return latest
+
+
+def _find_named(storage: Storage, name: str) -> Manifest:
+    names = backup_names(storage.files())
+    if name in names:
+        return read_manifest(storage, name)
+    raise NotFoundError(
+        f"there is no complete backup {name} in {storage.location}",
+        cause=f"the newest backups are {', '.join(names[-_MAX_LISTED_NAMES:])}" if names else "it has no backups",
+        remedy="Check the name and `path`.",
+    )
+
+
+def _refuse_ambiguous(candidates: Sequence[Manifest], listing: Listing) -> None:
+    if len({backup.series for backup in candidates}) > 1:
+        raise PermanentError(
+            f"`{LATEST}` is ambiguous, because {listing.location} has the backups of several instances",
+            cause=f"their newest backups are {_describe_series(candidates)}",
+            remedy="Name a backup from `valkeyctl backup list`, and give each instance a `path` of its own.",
+        )
+
+
+def _refuse_unreadable_after(latest: Manifest | None, listing: Listing) -> None:
+    """Raise the error of an unreadable backup that may be newer than `latest`, because `LATEST` must not skip data."""
+    for name in sorted(listing.unreadable, reverse=True):
+        start = start_time_of(name)
+        if start is None or is_future(start):
+            continue
+        if latest is None or start >= latest.start_time.replace(microsecond=0):
+            error = listing.unreadable[name]
+            error.remedy += " To use an older backup instead, name it."
+            raise error
+
+
+def _describe_series(backups: Sequence[Manifest]) -> str:
+    """Name the newest backup of each series, and its instance. `backups` are ordered oldest first."""
+    newest = {backup.series: backup for backup in backups}
+    choices = sorted((f"{backup.name} of {backup.creator}" for backup in newest.values()), reverse=True)
+    return ", ".join(choices[:_MAX_LISTED_NAMES])
+
+
+def _no_backup_error(creator: Creator | None, others: Sequence[Manifest], listing: Listing) -> NotFoundError:
+    if creator is not None and others:
+        return NotFoundError(
+            f"{creator} has no backup in {listing.location}",
+            cause=f"the backups there belong to other instances: {_describe_series(others)}",
+            remedy=f"Check `path`. If you want that data, name the backup instead of `{LATEST}`.",
+        )
+    return NotFoundError(
+        f"there is no complete backup in {listing.location}",
+        remedy="Check `path`. It defaults to <namespace>/<instance>, so it must be set to read the backups of "
+        "another namespace or instance.",
+    )
+
+
+def _incomplete_error(candidates: Sequence[Manifest], listing: Listing) -> PermanentError:
+    complete = [backup.name for backup in candidates if backup.name not in listing.excluded]
+    alternative = f"name the newest complete backup, {complete[-1]}" if complete else "use another origin"
+    return PermanentError(
+        f"`{LATEST}` is refused, because the newest backup is incomplete",
+        cause=listing.excluded[candidates[-1].name],
+        remedy=f"Copy its files again, or {alternative}.",
+    )
+
+
+def _shrunken_error(latest: Manifest, backups: Sequence[Manifest]) -> PermanentError:
+    compared = (backup for backup in backups if backup.name in (*latest.shrunk_from, latest.name))
+    return PermanentError(
+        f"`{LATEST}` is refused, because the newest backup is far smaller than an earlier one",
+        cause="; ".join(f"{one.name} has {pluralize(one.keys, 'key')} in {one.size_bytes:,} bytes" for one in compared),
+        remedy=f"Name the backup: {latest.shrunk_from[-1]} for the data before the drop, or {latest.name}.",
+    )
