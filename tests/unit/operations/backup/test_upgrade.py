@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.desired_states import group_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, PODS, FakeJobs, cron_job
 from tests.unit.providers.requests import first_request
@@ -13,7 +14,7 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import SHARD_LABEL, VERSION_LABEL, instance_labels
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
-from valkeyctl.kube.records.desired_state import ensure_desired_state
+from valkeyctl.kube.records.desired_state import ensure_desired_state, write_desired_state
 from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.kube.records.status import InstanceStatus, write_bootstrap, write_status
 from valkeyctl.operations.steps.backup.diagnosis import JobFailedError
@@ -111,6 +112,13 @@ def test_same_version_needs_no_backup(instance: Instance, jobs: FakeJobs, image:
 def test_instance_that_was_never_ready_needs_no_backup(instance: Instance, api: Api) -> None:
     write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Initializing"))
     assert instance.preview(NEW) == []
+
+
+def test_deleted_status_does_not_skip_the_backup(instance: Instance, api: Api, fake: FakeApi) -> None:
+    write_desired_state(api, NAMESPACE, group_state("owner", INSTANCE, "replica", 0, formed=True))
+    del fake.objects[f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-status"]
+    (line,) = instance.preview(NEW)
+    assert "backup" in line
 
 
 def test_update_killed_after_the_backup_reuses_it(instance: Instance, jobs: FakeJobs) -> None:

@@ -17,8 +17,9 @@ from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import SERVER_CONTAINER, VERSION_LABEL, backup_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, replicas_of, shard_of, template_of
+from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout
-from valkeyctl.kube.records.status import read_status
+from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import InstanceRef
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client
@@ -74,8 +75,8 @@ def pending_upgrade(api: Api, ref: InstanceRef, target: UpgradeTarget) -> Pendin
     if not workloads or any(target.is_run_by(template_of(workload)) for workload in workloads):
         return None
     pods = discovery.pods()
-    status = read_status(api, ref.namespace, ref.instance)
-    if any(map(target.is_run_by, pods)) or status is None or not status.formed:
+    status = read_status(api, ref.namespace, ref.instance) or InstanceStatus("")
+    if any(map(target.is_run_by, pods)) or not _has_been_ready(api, ref, status):
         return None
     # Pods can write the record of a bootstrap, but not the lockout.
     is_locked = read_lockout(api, ref.namespace, ref.instance) in (LockoutState.ACTIVE, LockoutState.DISCARDABLE)
@@ -88,6 +89,14 @@ def pending_upgrade(api: Api, ref: InstanceRef, target: UpgradeTarget) -> Pendin
     primaries = (member_of_host(ref.instance, pod) for pod in status.primaries.values())
     ordinal = max((member.ordinal for member in primaries if member is not None), default=0)
     return PendingUpgrade(target, running, ordinal, sha256(identity.encode()).hexdigest()[:16])
+
+
+def _has_been_ready(api: Api, ref: InstanceRef, status: InstanceStatus) -> bool:
+    """Return whether the instance may have data. The desired state still records that after the status was deleted."""
+    if status.formed:
+        return True
+    published = read_desired_state(api, ref.namespace, ref.instance)
+    return published is not None and published.formed
 
 
 def require_backup_possible(
