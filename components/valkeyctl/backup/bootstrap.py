@@ -12,7 +12,7 @@ from pathlib import Path
 
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST
+from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST, RELAXED_OPTION
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import check, restore
 from valkeyctl.backup.restore.origin import BackupOrigin, Origin, RdbOrigin
@@ -34,6 +34,7 @@ def add_subcommands(add_parser: Callable[..., ArgumentParser]) -> None:
     bootstrap = add_parser("bootstrap", help="fill the instance, unless that has been done")
     bootstrap.add_argument("--origin", required=True, help="the description of the origin in the status")
     bootstrap.add_argument("--check", action="store_true", help="only check that the origin is intact and fits")
+    bootstrap.add_argument(RELAXED_OPTION, action="store_true", help="the instance accepts newer RDB formats")
     for parser, handler in ((inspect, _inspect), (bootstrap, _bootstrap)):
         parser.set_defaults(handler=handler)
         # The arguments that `origin_of` reads. They contain no secret.
@@ -67,9 +68,9 @@ def origin_of(job: Job, args: Namespace) -> Origin:
     return BackupOrigin(storage, backup, scratch)
 
 
-def instance_of(job: Job) -> Instance:
+def instance_of(job: Job, args: Namespace) -> Instance:
     """Return the Job's instance as the target of a restore."""
-    return Instance(lambda: job.endpoints().values(), job.credentials, job.encoding)
+    return Instance(lambda: job.endpoints().values(), job.credentials, job.encoding, args.relaxed_version_check)
 
 
 class BackupGuard:
@@ -128,7 +129,7 @@ def _bootstrap(job: Job, args: Namespace) -> dict[str, object]:
     if record is None or not record.is_active or record.origin != args.origin:
         raise PermanentError(f"no bootstrap from {args.origin} is pending", remedy=_RUN_UP)
     if args.check:
-        return {"backup": check(origin_of(job, args), instance_of(job), job.report).backup or ""}
+        return {"backup": check(origin_of(job, args), instance_of(job, args), job.report).backup or ""}
     if args.backup == LATEST:
         args.backup = record.backup or LATEST  # There may be a newer backup by now.
     return _restore(job, args, record)
@@ -146,7 +147,7 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
         record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")
         write_bootstrap_progress(*job.scope, record)
 
-    keys, warnings = restore(origin_of(job, args), instance_of(job), job.report, record_start)
+    keys, warnings = restore(origin_of(job, args), instance_of(job, args), job.report, record_start)
     record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=tuple(warnings))
     write_bootstrap_progress(*job.scope, record)
     return {"backup": record.backup, "creator": creator, "copiedKeys": keys, "warnings": warnings}

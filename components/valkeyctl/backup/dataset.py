@@ -39,6 +39,7 @@ class Dataset:
         creator: The instance that took the backup, or "" for another origin.
         encoding: The `encoding_settings` under which `memory_bytes` was measured, as far as they are known.
         slots: The slots of each shard, for the backup of a cluster.
+        volatile_hashes: The number of hashes with expiring fields.
     """
 
     server: str
@@ -49,6 +50,7 @@ class Dataset:
     creator: str = ""
     encoding: Mapping[str, str] = field(default_factory=dict[str, str])
     slots: tuple[str, ...] = ()
+    volatile_hashes: int = 0
 
     @classmethod
     def from_info(cls, primaries: Sequence[Mapping[str, str]]) -> Self:
@@ -59,6 +61,7 @@ class Dataset:
             shards=len(primaries),
             databases=_total(map(keys_by_database, primaries)),
             memory_bytes=sum(memory.data for memory in map(parse_memory, primaries) if memory),
+            volatile_hashes=sum(map(volatile_hash_count, primaries)),
         )
 
     @classmethod
@@ -73,6 +76,7 @@ class Dataset:
             creator=manifest.creator,
             encoding=manifest.encoding,
             slots=tuple(shard.slots for shard in manifest.shards if shard.slots),
+            volatile_hashes=sum(shard.volatile_hashes for shard in manifest.shards),
         )
 
     @property

@@ -6,6 +6,8 @@ LATEST = "latest"
 SAFETY_SUFFIX = "-before-restore"
 #: The Job's option for a location that the spec names as the origin. Only there can `LATEST` be of another instance.
 ANY_INSTANCE_OPTION = "--any-instance"
+#: The Job's option for an instance that has `rdb-version-check relaxed`.
+RELAXED_OPTION = "--relaxed-version-check"
 NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 
 #: The environment variable with the percentage by which a backup may be smaller than its predecessor, and its default.

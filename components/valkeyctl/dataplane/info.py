@@ -12,6 +12,9 @@ from enum import StrEnum
 
 from valkeyctl.dataplane.model import Address
 
+FIRST_FOREIGN_REDIS: tuple[int, int] = (7, 4)
+"""The first Redis version whose RDB format (12) Valkey cannot load. Source: https://valkey.io/topics/migration/."""
+
 _REPLICA_FIELD = re.compile(r"slave\d+")
 _DATABASE = re.compile(r"db\d+")
 
@@ -253,6 +256,14 @@ def minor_version_tuple(version: str) -> tuple[int, int] | None:
     """Return the minor version as a comparable tuple, e.g. (9, 1), or None if `version` does not start with one."""
     match = _MINOR_VERSION.match(version)
     return (int(match[1]), int(match[2])) if match else None
+
+
+def has_newer_rdb_format(writer: tuple[int, int], reader: tuple[int, int]) -> bool:
+    """Return whether the minor version `writer` of Valkey has a newer RDB format than `reader`.
+
+    Before 9.2, Valkey changed the format only in major versions. Any later minor version is assumed to change it.
+    """
+    return writer[0] > reader[0] or writer > max(reader, (9, 1))
 
 
 def parse_client_list(reply: bytes) -> list[dict[str, str]]:

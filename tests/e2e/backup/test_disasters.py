@@ -109,6 +109,17 @@ def assert_tenant_must_name_the_origin(sandbox: Sandbox, prod: Production) -> No
             assert dataset.read_fixed(primaries) == expected
 
 
+def return_to_an_older_version(prod: Production) -> None:
+    """Follow upgrade.md#return-to-an-older-version, at first without the setting that it names."""
+    source = {"host": INSTANCE, "passwordSecret": {"name": f"{INSTANCE}-auth"}}
+    prod.stack.change("older", tiny(replicas=0, version="8.1", bootstrap={"source": source}))
+    assert_refused(prod.stack.run("preview", expect=None), "cannot read the data of Valkey 9.1", "rdb-version-check")
+    prod.stack.merge("older", config={"rdb-version-check": "relaxed"})
+    prod.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    with dataset.primaries(prod.kube, prod.namespace, "older") as primaries:
+        assert dataset.read_fixed(primaries) == prod.data
+
+
 def test_namespace_is_lost_and_the_stack_is_renamed(sandbox: Sandbox, s3: S3Server) -> None:
     prod = Production(sandbox, s3, tiny(replicas=0, persistence={"size": "64Mi"}))
     prod.lose_namespace()
@@ -124,6 +135,7 @@ def test_namespace_is_lost_and_the_stack_is_renamed(sandbox: Sandbox, s3: S3Serv
     prod.assert_next_backup_replaces_the_last()
     assert "/renamed/" in prod.backup["owner"]
     assert_tenant_must_name_the_origin(sandbox, prod)
+    return_to_an_older_version(prod)
 
 
 def test_kubernetes_cluster_is_lost(sandbox: Sandbox, s3: S3Server, tmp_path: Path) -> None:

@@ -35,6 +35,7 @@ from tests.integration.restore.harness import (
 from valkeyctl.backup import create
 from valkeyctl.backup import scratch as scratch_module
 from valkeyctl.backup.manifest import write_manifest
+from valkeyctl.backup.names import RELAXED_OPTION
 from valkeyctl.backup.report import EXIT_PERMANENT, PermanentError, Reporter
 from valkeyctl.backup.restore.copy import check
 from valkeyctl.backup.restore.origin import BackupOrigin
@@ -226,7 +227,8 @@ def test_backup_of_a_newer_version_needs_a_relaxed_version_check(pod: JobPod, or
         assert "rdb-version-check" in pod.run("verify", scratch=scratch).error.remedy
     relaxed = {"rdb-version-check": "relaxed"}
     with scratch_server("8.1", relaxed) as scratch, running("8.1") as older:
-        assert pod.run("restore", "--backup", "latest", into=older, scratch=scratch).result["copiedKeys"] == FILLED
+        restored = pod.run("restore", "--backup", "latest", RELAXED_OPTION, into=older, scratch=scratch)
+        assert restored.result["copiedKeys"] == FILLED
         assert older.contents() == origin.contents()
 
 

@@ -339,6 +339,7 @@ def test_record_that_a_pod_has_written_discards_no_data(stage: Stage, origin: Se
     stage.declare(source=source_of(origin), **in_place)
     env.more["allow_data_loss"] = True
     env.update()
+    restore_job = stage.jobs[-1]
     stage.execute("SET", "precious", "value")
     record = json.loads(env.fake.objects[STATUS]["data"]["bootstrap"]) | {"usedTokens": [], "safetyBackup": "none"}
     for state in ("Started", "Checked", "Pending", ""):
@@ -350,7 +351,7 @@ def test_record_that_a_pod_has_written_discards_no_data(stage: Stage, origin: Se
         assert (stage.state == "Complete") == (state == "Started")
 
     env.fake.objects[STATUS]["data"]["bootstrap"] = json.dumps(record | {"state": "Checked"})
-    assert "may not be discarded" in stage.run(*stage.jobs[-1]).error.cause
+    assert "may not be discarded" in stage.run(*restore_job).error.cause
     with pytest.raises(ValkeyctlError, match="already has data"):
         env.changes()
 
@@ -522,6 +523,26 @@ def test_preview_shows_size_and_fit(
         for name in ("latest", BACKUP):
             stage.declare(backup={"name": name, **bucket})
             assert "needs valkey-pulumi 99.1" in stage.refusal()
+
+
+def test_preview_refuses_a_source_that_the_version_cannot_read(stage: Stage, origin: Servers, capsys: Capture) -> None:
+    stage.declare(source=source_of(origin))
+    stage.env.more["version"] = "8.1.8"
+    assert "rdb-version-check: relaxed" in stage.refusal()
+    assert "3,010 keys" in stage.preview(capsys, settings={"live": {"rdb-version-check": "relaxed"}})
+
+
+def test_preview_does_not_resolve_a_short_name_on_this_machine(stage: Stage, origin: Servers, capsys: Capture) -> None:
+    stage.declare(source={**source_of(origin), "host": "localhost"})
+    assert "no ready Pod of Service valkey/localhost" in stage.preview(capsys)
+
+
+def test_empty_instance_serves_its_clients_while_the_origin_is_checked(stage: Stage, capsys: Capture) -> None:
+    stage.env.create()
+    stage.declare(backup=VOLUME)
+    with pytest.raises(ValkeyctlError, match="no complete backup"):
+        stage.env.update()
+    assert "locked clients out" not in capsys.readouterr().err
 
 
 def test_lost_instance_is_restored_again(stage: Stage, origin: Servers) -> None:

@@ -25,6 +25,7 @@ from tests.integration.restore.harness import (
     source,
 )
 from tests.timeouts import wait_until
+from valkeyctl.backup.names import RELAXED_OPTION
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT
 from valkeyctl.backup.restore.counts import Keyspace
 from valkeyctl.backup.restore.reader import BATCH_BYTES, Expiry, payload_bytes, read_database
@@ -71,6 +72,24 @@ def test_databases_are_copied_from_a_replica(version: str, pod: JobPod, target: 
         group.first.kill()
         wait_until(lambda: info(replica.first)["master_link_status"] == "down")
         assert "not in sync" in pod.run("inspect", *source(replica)).error.what
+
+
+def test_older_version_discards_nothing_until_the_copy_can_work(pod: JobPod, origin: Servers) -> None:
+    with running("8.1") as older:
+        older.write(("SET", "precious", "value"))
+        before = older.contents()
+        assert "rdb-version-check: relaxed" in pod.run("restore", *source(origin), into=older).error.remedy
+        assert older.contents() == before
+
+        older.on_all(("CONFIG", "SET", "rdb-version-check", "relaxed"))
+        origin.write(("HPEXPIREAT", "small hash", FAR_FUTURE_MS, "FIELDS", 1, "field"))
+        assert "HPERSIST" in pod.run("restore", *source(origin), RELAXED_OPTION, into=older).error.remedy
+        assert older.contents() == before
+
+        origin.write(("HPERSIST", "small hash", "FIELDS", 1, "field"))
+        assert pod.run("restore", *source(origin), RELAXED_OPTION, into=older).result["copiedKeys"] == FILLED
+        assert older.contents() == origin.contents()
+        assert older.on_all(("FCALL", "hello", 0)) == [b"hello"]
 
 
 def tls_options(authority: Authority, name: str) -> dict[str, str]:

@@ -80,6 +80,11 @@ def test_backup_is_read_from_the_own_destination_without_changing_the_servers(ar
     assert program["StatefulSet carts-s0"].inputs == declared(architecture)["StatefulSet carts-s0"].inputs
 
 
+def test_job_gets_the_option_for_a_relaxed_version_check() -> None:
+    pod = job_pod(declared(bootstrap={"source": SOURCE}, config={"rdb-version-check": "Relaxed"}))
+    assert _parser().parse_args(pod["containers"][0]["args"]).relaxed_version_check
+
+
 def test_rdb_file_is_read_from_the_root_of_a_read_only_volume() -> None:
     rdb = {"file": "dump.rdb", "sha256": "AB" * 32, "pvc": {"claimName": "imports"}}
     pod = job_pod(declared(bootstrap={"rdb": rdb, "scratchResources": {"limits": {"memory": "8Gi"}}}))

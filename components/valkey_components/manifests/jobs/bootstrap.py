@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST
+from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST, RELAXED_OPTION
+from valkeyctl.backup.restore.versions import has_relaxed_check
 from valkeyctl.backup.storage import URL_VARIABLE
 from valkeyctl.dataplane.auth.acl import RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
@@ -13,7 +14,7 @@ from valkeyctl.operations.inputs.props import BootstrapSpec
 from ...args.backup import Destination
 from ...args.bootstrap import Bootstrap, Source, SourceServer, SourceTls
 from ...args.instance import InstanceSettings
-from ...config.render import Settings
+from ...config.render import Settings, settings_input
 from ..metadata import Identity
 from .backup import JobPod, Object, Part, bucket_of, cron_job_spec, storage_path
 
@@ -26,6 +27,8 @@ def bootstrap_cron_job_spec(identity: Identity, spec: Settings, bootstrap: Boots
     The Job has no deadline, because its duration depends on the data. `pulumi up` stops it if it stalls.
     """
     options = [ANY_INSTANCE_OPTION] if _names_backup_location(bootstrap) else []
+    if has_relaxed_check(settings_input(spec)["live"]):
+        options.append(RELAXED_OPTION)
     bootstrap = bootstrap.with_default_storage(spec.backup)
     origin = _origin(bootstrap, identity.instance)
     secrets = _source_secrets(bootstrap.source) if bootstrap.source else []

@@ -6,7 +6,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, parse_memory, server_version
+from valkeyctl.dataplane.info import (
+    FIRST_FOREIGN_REDIS,
+    has_newer_rdb_format,
+    keys_by_database,
+    minor_version_tuple,
+    parse_memory,
+    server_version,
+)
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.replication.model import History
@@ -78,8 +85,6 @@ class SourceReport:
         return f"{self.server}, {pluralize(self.keys, 'key')}, {format_bytes(self.dataset_bytes)}"
 
 
-FIRST_FOREIGN_REDIS: tuple[int, int] = (7, 4)
-"""The first Redis version whose RDB format (12) Valkey cannot load. Source: https://valkey.io/topics/migration/."""
 CAPACITY_SETTINGS = ("maxmemory", "databases")
 """The directives of the local server that limit what it can replicate."""
 
@@ -92,7 +97,7 @@ def describe_server(info: Mapping[str, str]) -> str:
 def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProblem | None:
     """Return why a Valkey server of `local_version` cannot replicate the server with the `INFO` fields `source`.
 
-    Before 9.2, Valkey changed its RDB format only in major versions. Raises KeyError if `source` has no version.
+    Raises KeyError if `source` has no version.
     """
     mode = source.get("server_mode") or source.get("redis_mode")
     if mode == "sentinel":
@@ -112,7 +117,7 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
             "Valkey can replicate Redis only up to version 7.2",
             "Copy it once, with `bootstrap.source`, without `follow`, and with `config.rdb-version-check: relaxed`.",
         )
-    newer_format = version and local and (version[0] > local[0] or version > max(local, (9, 1)))
+    newer_format = version and local and has_newer_rdb_format(version, local)
     if "valkey_version" in source and version and newer_format:
         remedy = f'Set `version: "{version[0]}.{version[1]}"` or later.'
         return SourceProblem(unreadable, "the source has a newer version", remedy)

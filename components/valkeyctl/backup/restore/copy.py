@@ -20,8 +20,9 @@ from valkeyctl.backup.restore.counts import Info, Tally, library_count
 from valkeyctl.backup.restore.origin import Origin, OriginFile
 from valkeyctl.backup.restore.target import Instance, Primary
 from valkeyctl.backup.restore.transfer import Transfer, check_file
+from valkeyctl.backup.restore.versions import require_readable
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS
-from valkeyctl.dataplane.info import key_count
+from valkeyctl.dataplane.info import key_count, server_version
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
@@ -45,7 +46,7 @@ def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
 
     def attempt() -> Dataset:
         with origin.open() as contents:
-            capacity = _check_capacity(contents.dataset, instance, report, OVERDRAFT_RATIO)
+            capacity = _check_instance(contents.dataset, instance, report, OVERDRAFT_RATIO)
             by_slot = [0.0] * SLOTS
             for open_shard in contents.shards:
                 with open_shard() as file:
@@ -89,7 +90,7 @@ def _copy(
     tally = Tally(int(time.time() * 1000))
     with origin.open() as contents:
         dataset = contents.dataset
-        _check_capacity(dataset, instance, report)
+        _check_instance(dataset, instance, report)
         report.progress(f"restoring {origin}: {dataset.describe()}")
         transfer = Transfer(instance, primaries, tally, Throttle(report), dataset.keys)
         for open_shard in contents.shards:
@@ -128,13 +129,14 @@ def require_empty(primaries: Sequence[Info]) -> None:
         raise not_empty(f"it has {pluralize(keys, 'key')}" if keys else "it has functions")
 
 
-def _check_capacity(
+def _check_instance(
     dataset: Dataset, instance: Instance, report: Reporter, max_ratio: float = OVERFULL_RATIO
 ) -> Capacity:
     primaries = instance.discover()
     with instance.connect(primaries) as target:
         target.select(max(dataset.databases, default=0))
         info = target.info()[0]
+    require_readable(dataset, server_version(info), is_relaxed=instance.has_relaxed_check)
     maxmemory = int(info["maxmemory"])
     policy = info["maxmemory_policy"]
     capacity = Capacity(shards=len(primaries), maxmemory=maxmemory, policy=policy, encoding=instance.encoding)

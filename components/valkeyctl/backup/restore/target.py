@@ -37,11 +37,16 @@ class Primary:
 
 @dataclass(frozen=True)
 class Instance:
-    """The instance to restore into. Both functions are called repeatedly, because Pods and passwords can change."""
+    """The instance to restore into. Both functions are called repeatedly, because Pods and passwords can change.
+
+    Attributes:
+        has_relaxed_check: Whether the servers have `rdb-version-check relaxed`. No Job may run `CONFIG GET`.
+    """
 
     endpoints: Callable[[], Iterable[Endpoint]]
     credentials: Callable[[], Credentials]
     encoding: Mapping[str, str]
+    has_relaxed_check: bool = False
 
     def discover(self) -> list[Primary]:
         """Return the primaries. Raises UnavailableError unless each slot has exactly one that is reachable."""

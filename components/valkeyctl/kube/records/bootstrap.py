@@ -14,7 +14,7 @@ class BootstrapState(StrEnum):
 
     #: No data has been changed yet.
     PENDING = "Pending"
-    #: The origin of a restore in place is intact and fits. No data has been changed yet.
+    #: The origin for an existing instance is intact and fits. No data has been changed yet.
     CHECKED = "Checked"
     #: The Job has begun to change the data, so the dataset is partial.
     STARTED = "Started"

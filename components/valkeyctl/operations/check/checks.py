@@ -11,8 +11,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from valkeyctl.backup.restore.versions import downgrade_remedy
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
-from valkeyctl.dataplane.info import minor_version, minor_version_tuple
+from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.view import ObservedServer
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
@@ -182,7 +183,7 @@ def refuse_downgrade(change: Change) -> None:
         f"cannot downgrade from Valkey {', '.join(known)} to {version}",
         where="version",
         cause="an older minor version cannot read the data of a newer one",
-        remedy=f'Set `version: "{minor_version(known[-1])}"`, or create a new instance and copy the data.',
+        remedy=downgrade_remedy(known[-1], desired),
     )
 
 

@@ -89,13 +89,22 @@ def _read(spec: BootstrapSpec, forwarder: Forwarder, creator: Creator) -> Estima
 def _source(source: SourceConfig, forwarder: Forwarder) -> Source:
     api = forwarder.api
     namespace = forwarder.namespace
+
+    def route(address: Address) -> Address:
+        routed = forwarder.route(address)
+        is_short_name = "." not in address.host and ":" not in address.host
+        # Here, such as in a CI Pod of another namespace, the name could lead the password to another server.
+        if routed == address and is_short_name:
+            raise NotReadableError(f"found no ready Pod of Service {namespace}/{address.host}")
+        return routed
+
     return Source(
         address=source.address,
         user=source.username or "",
         password=read_password(api, namespace, source).encode() or None,
         tls=tls_context(api, namespace, source),
         server_name=source.server_name or "",
-        route=forwarder.route,
+        route=route,
     )
 
 

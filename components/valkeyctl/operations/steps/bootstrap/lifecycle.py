@@ -3,7 +3,7 @@
 The record in the status ConfigMap lets the next update resume after any step (ADR 29):
 
 1. The update records `Pending`, which suspends retention, and the backups of a new instance.
-2. For a restore in place, a Job checks the origin while clients are still served. The update records `Checked`.
+2. If the instance may have clients, a Job checks the origin while they are still served. The update records `Checked`.
 3. The update locks clients out. It takes the safety backup for a restore in place, and otherwise checks that the
    instance is empty. It then marks the data as discardable, in the desired-state ConfigMap.
 4. The Job reports `Started`, replaces the data, and reports `Verified`, even if `pulumi up` was killed meanwhile.
@@ -170,7 +170,7 @@ class BootstrapPhase:
         is_resumed = state is LockoutState.DISCARDABLE
         has_consent = discards_data(desired, planned, state)
         require_consent(desired, planned, state)
-        if has_consent and planned.state is BootstrapState.PENDING:
+        if planned.was_serving and planned.state is BootstrapState.PENDING:
             backup = self._run_job("the check before the restore", "--check")["backup"]
             planned = replace(planned, state=BootstrapState.CHECKED, backup=backup)
             self._write(planned)

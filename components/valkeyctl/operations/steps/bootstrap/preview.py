@@ -1,6 +1,6 @@
 """The preview of a bootstrap: its origin, its size, and whether it fits. Read-only.
 
-Only data that may not be replaced, or a backup of a newer release, fails the preview. Any other problem is a warning:
+The preview fails only for data that may not be replaced, or whose format is too new. Any other problem is a warning:
 the same `pulumi up` may create what is missing, and the Job repeats every check before it writes the first key.
 """
 
@@ -14,6 +14,7 @@ from valkeyctl.backup.manifest import Creator, NewerBackupError
 from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import not_empty
+from valkeyctl.backup.restore.versions import has_relaxed_check, require_readable
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
@@ -64,7 +65,8 @@ def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: boo
         action = f"{'copy' if spec.source else 'restore'} {spec.origin}"
         # The Job keeps the backup that it selected, even if a newer one exists now.
         selected = replace(spec, backup=record.backup) if record.backup and spec.backup == LATEST else spec
-        _preview_origin(desired, selected, log, action=action, capacity=_capacity(desired))
+        if dataset := _preview_origin(desired, selected, log, action=action, capacity=_capacity(desired)):
+            require_readable(dataset, desired.version, is_relaxed=has_relaxed_check(desired.live_settings))
         require_consent(desired, record, lockout)
 
 
@@ -111,7 +113,8 @@ def _count_keys(desired: AssignmentInputs) -> int:
 
 def _preview_origin(
     desired: AssignmentInputs, spec: BootstrapSpec, log: Engine, *, action: str, capacity: Capacity
-) -> None:
+) -> Dataset | None:
+    """Log the action with the size of its origin. Return the origin's dataset, or None if it is unknown."""
     try:
         api = kube_client(desired.ref)
         found = estimate(api, spec, _creator(api, desired, spec))
@@ -122,7 +125,7 @@ def _preview_origin(
             f"{action} (size unknown: {error.problem.rstrip('.')}); {_CHECKED_LATER}",
             warn=not isinstance(error, NotReadableError),
         )
-        return
+        return None
     for warning in found.warnings:
         log.warn(warning)
     if found.dataset is None:
@@ -130,6 +133,7 @@ def _preview_origin(
     else:
         verdict, is_problem = _describe_fit(found.dataset, capacity)
         log.log_planned(f"{action} ({found.summary}); {verdict}", warn=is_problem)
+    return found.dataset
 
 
 def _creator(api: Api, desired: AssignmentInputs, spec: BootstrapSpec) -> Creator:
