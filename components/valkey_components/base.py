@@ -130,7 +130,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         ]
         resources += [*create_upgrade_backup(children, servers, resources), *more]
         if servers.args.may_stop_pods:
-            self._downtime = [Downtime(servers.component, children.preflight, children.options(*resources))]
+            opts = children.unprotected().options(*resources)
+            self._downtime = [Downtime(servers.component, children.preflight, opts)]
         # If the update has a downtime, the ConfigMap is written only after the old Pods have stopped.
         # A Pod of the old template could not restart with the new settings.
         settings = children.config_map(config_name(servers.instance), servers.derive(servers.files), *self._downtime)

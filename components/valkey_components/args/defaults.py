@@ -69,7 +69,8 @@ _ARCHITECTURE_DESCRIPTION = (
 class _Instance(Model):
     protect: bool = Field(
         default=False,
-        description="Makes Pulumi refuse to delete or replace any resource of the instance. To lift the protection, "
+        description="Makes Pulumi refuse to delete or replace the resources of the instance. You can still set "
+        "`auth.passwordSecret`, remove `bootstrap` or `allowDowntime`, and promote a standby. To lift the protection, "
         "set `false` and run `pulumi up`.",
     )
 

@@ -67,10 +67,19 @@ class Children:
     preflight: Preflight
     added: pulumi.Input[AddedMetadata]
     names: ResourceNames
+    #: The children's `protect` option. With None, they inherit that of the component.
+    protect: bool | None = None
+
+    def unprotected(self) -> Children:
+        """Return a factory for children that hold no data, and that a routine change of the spec removes.
+
+        The workloads must depend on them, so that no destroy deletes them from a protected instance (ADR 5).
+        """
+        return replace(self, protect=False)
 
     def options(self, *after: pulumi.Resource) -> ResourceOptions:
         """Return the options of a dynamic resource that depends on `after`, by default on `Preflight`."""
-        return ResourceOptions(parent=self.component, depends_on=list(after or [self.preflight]))
+        return ResourceOptions(parent=self.component, depends_on=list(after or [self.preflight]), protect=self.protect)
 
     def object_options(self, *after: pulumi.Resource, ignore_changes: list[str] | None = None) -> ResourceOptions:
         """Return the options of a Kubernetes object that depends on `after`, by default on `Preflight`."""
@@ -78,6 +87,7 @@ class Children:
             parent=self.component,
             depends_on=list(after or [self.preflight]),
             provider=self.access.objects,
+            protect=self.protect,
             # Names are fixed, so `pulumi up --replace` would otherwise delete the object that it has just written.
             delete_before_replace=True,
             ignore_changes=ignore_changes,
@@ -250,7 +260,8 @@ class Children:
             self.preflight.add_object("v1", "Secret", name)
         clients: list[pulumi.Resource] = []
         if client_secret:
-            clients.append(Password(self.names.of(client_secret), client_secret, location, self.options()))
+            opts = self.unprotected().options()
+            clients.append(Password(self.names.of(client_secret), client_secret, location, opts))
         system = SystemPasswords(
             self.names.of(system_secret),
             location,

@@ -21,6 +21,7 @@ from valkeyctl.kube.labels import (
     OWNER_ANNOTATION,
     agent_name,
     backup_name,
+    bootstrap_name,
     external_service_name,
     job_status_name,
 )
@@ -127,7 +128,7 @@ def create_agent_resources(children: Children, servers: Servers[Args]) -> list[p
         ),
         *children.role(name, rules, account=name),
         *(_create_admission_policies(servers, opts) if servers.args.agent.admission_policy else ()),
-        *_create_source_access(children, servers),
+        *_create_source_access(children.unprotected(), servers),
     ]
 
 
@@ -182,17 +183,18 @@ def create_jobs(
         return []
     args = servers.args
     admitted = children.preflight.admitted
-    shared = [*_create_job_objects(children, servers), *_create_backup_claim(children, servers)]
-    opts = children.object_options(*shared, *secrets)
-    resources = shared + [
-        kubernetes.batch.v1.CronJob(
+    shared = [*_create_job_objects(children.unprotected(), servers), *_create_backup_claim(children, servers)]
+    resources = list(shared)
+    for name, spec in servers.cron_jobs().items():
+        is_bootstrap = name == bootstrap_name(servers.instance)
+        factory = children.unprotected() if is_bootstrap else children
+        cron_job = kubernetes.batch.v1.CronJob(
             children.names.of(name),
             metadata=servers.identity.metadata(name),
             spec=admitted(name, servers.derive(spec)),
-            opts=opts,
+            opts=factory.object_options(*shared, *secrets),
         )
-        for name, spec in servers.cron_jobs().items()
-    ]
+        resources.append(cron_job)
     if backup := args.backup:
         keys = {"destination", *JobSettings.model_fields} - {"resources"}
         settings = servers.derive(lambda: backup.model_dump(include=keys, by_alias=True, exclude_defaults=True))

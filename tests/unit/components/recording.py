@@ -37,6 +37,8 @@ class Registered:
     ignore_changes: tuple[str, ...]
     #: None if the program does not set the option, in which case the parent's value applies.
     retain_on_delete: bool | None
+    #: None if neither the resource nor one of its ancestors sets the option.
+    protect: bool | None = None
     #: Type aliases of the resource. Its children inherit them.
     also_of_type: tuple[str, ...] = ()
     #: The names in the resource's aliases.
@@ -196,6 +198,7 @@ def _registered(request: Any) -> Registered:
         depends_on=frozenset(_label(urn) for urn in request.dependencies),
         ignore_changes=tuple(request.ignoreChanges),
         retain_on_delete=request.retainOnDelete if request.HasField("retainOnDelete") else None,
+        protect=request.protect if request.HasField("protect") else None,
         also_of_type=tuple(alias.spec.type for alias in request.aliases),
         also_named=tuple(alias.spec.name for alias in request.aliases if alias.spec.name),
         size_bytes=request.ByteSize(),
