@@ -21,6 +21,7 @@ TESTS: dict[str, dict[str, list[str]]] = {
             f"{ATTACKERS}::test_foreign_pod_with_a_members_labels_reaches_no_internal_port",
             f"{DEFAULT_CLUSTER}::test_bus_and_agent_ports_are_open_only_to_members",
         ],
+        "Get an agent OOM-killed through its metrics ports": ["e2e/security/test_floods.py::test_metrics_ports"],
     },
     "Access to the traffic between Pods": {
         "With TLS: read or change data or passwords": [
@@ -41,6 +42,10 @@ TESTS: dict[str, dict[str, list[str]]] = {
     },
     "The password of another user": {
         "Exceed that user's rules": ["agent/test_users.py::test_users_are_added_changed_and_removed_live"],
+        "In `failover`, publish on Sentinel's hello channel": [
+            "dataplane/test_declared_users.py::test_user_is_refused_exactly_if_it_could_forge_a_hello",
+            "dataplane/test_declared_users.py::test_user_with_all_channels_cannot_forge_a_hello_from_a_script",
+        ],
     },
     "The Sentinel client password": {
         "Start a failover, or change what the Sentinels monitor": [SENTINEL_CLIENTS],
