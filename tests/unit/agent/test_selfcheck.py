@@ -133,7 +133,7 @@ def test_slow_dry_runs_do_not_add_up(agent: Agent) -> None:
     assert agent.reason() == "AgentsReady"
 
 
-def test_agent_of_an_earlier_release_gives_no_condition(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_agent_that_refuses_the_check_gives_no_condition(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(agents, "SELF_CHECK_PATH", "/unknown")
     assert agent.reason() == ""
 

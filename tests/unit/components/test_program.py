@@ -8,8 +8,6 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-import pytest
-
 from tests.package import CHECKOUT, isolated_python_path
 from tests.unit.components.recording import record
 
@@ -38,9 +36,7 @@ def test_program_exports_each_instance_and_creates_its_namespace_first() -> None
     assert "Namespace valkey" in program.below("StatefulSet cache-s0")
 
 
-@pytest.mark.parametrize("leftover", ["", "valkey_components/__pycache__"], ids=["new clone", "updated from 0.3"])
-def test_program_says_how_to_install_the_checkout(tmp_path: Path, leftover: str) -> None:
-    (tmp_path / leftover).mkdir(parents=True, exist_ok=True)
+def test_program_says_how_to_install_the_checkout(tmp_path: Path) -> None:
     command = [sys.executable, "-c", HOST, PROGRAM]
     env = {"PYTHONPATH": isolated_python_path()}
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)

@@ -64,7 +64,7 @@ class SourceConnection:
         self.round_trip_s = math.inf
         self._session = session
         with parsing_replies(session, "cannot parse the ID and the age of the connection"):
-            # Unlike `CLIENT ID`, `HELLO` needs no ACL rule, which the servers of an earlier release would lack.
+            # Unlike `CLIENT ID`, `HELLO` needs no ACL rule.
             hello = cast("list[object]", self.execute([("HELLO",)])[0])
             self._id = cast("int", hello[hello.index(b"id") + 1])
             listed, info = self.execute([("CLIENT", "LIST", "ID", self._id), ("INFO", "server")])

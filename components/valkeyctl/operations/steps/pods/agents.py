@@ -50,7 +50,7 @@ def agent_runs(pod: Object) -> bool:
 
 
 class AgentRefusedError(ValueError):
-    """An agent has responded with a status other than 200, as one of an earlier release does for a new path."""
+    """An agent has responded with a status other than 200."""
 
 
 def request_agent(stream: SocketLike, path: str, body: str = "") -> object:
@@ -72,7 +72,7 @@ def request_agent(stream: SocketLike, path: str, body: str = "") -> object:
 class AgentChecks:
     """The results of the agents' checks. `problems` has the description of each `Problem`, by Pod.
 
-    It lacks the Pods that cannot be reached by port-forward, and those whose agent is older than the check.
+    It lacks the Pods that cannot be reached by port-forward, and those whose agent returns no valid result.
     """
 
     problems: Mapping[str, Mapping[str, str]]
