@@ -1,13 +1,19 @@
-"""Rules for the whole suite: every selected test runs, and the examples of Hypothesis can be replayed."""
+"""Rules for the whole suite: every selected test runs, a failed one keeps its logs, and Hypothesis can be replayed."""
 
 import gc
 import os
+import re
 import secrets
 from collections.abc import Generator
 from typing import TypeVar
 
 import pytest
 from hypothesis import HealthCheck, settings
+
+from tests.process_logs import LOGS
+
+#: The most characters of a test ID that fit into the name of a folder.
+MAX_NAME_LENGTH = 255
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
@@ -54,10 +60,32 @@ def pytest_collection_finish() -> None:
     gc.set_threshold(20_000)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol() -> Generator[None, object, object]:
+    """Record the logs of the processes that a test or its fixtures start."""
+    with LOGS.recording():
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, object, object]:
+    """Keep the logs of a fixture that several tests share for each of them."""
+    if request.scope == "function":
+        return (yield)
+    with LOGS.sharing():
+        return (yield)
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Fail a test that is skipped or marked as an expected failure."""
-    return _fail_if_skipped((yield))
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Fail a test that is skipped or marked as an expected failure, and save the logs of a failed test."""
+    report = _fail_if_skipped((yield))
+    if report.failed:
+        name = re.sub(r"[^\w.]+", "-", item.nodeid, flags=re.ASCII).strip("-")
+        folder = item.config.rootpath / "tests/.results/logs" / name[:MAX_NAME_LENGTH]
+        if LOGS.save(folder):
+            report.sections.append(("Process logs", f"The logs are saved in {folder}"))
+    return report
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -17,6 +17,7 @@ import valkey
 
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
+from tests.process_logs import LOGS
 from tests.unit.agent.fakes import eventually, fake_local
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components import ClusterArgs
@@ -98,7 +99,8 @@ class SyncPod:
         render.write(self.environment)
         config = self.folder / "run" / "valkey.conf"
         command = ["setpriv", "--pdeathsig", "KILL", str(binary(self.line)), str(config), *self.extra]
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        with LOGS.keep(self.folder / "server.log").open("ab") as log:
+            self.process = subprocess.Popen(command, stdout=log)
         eventually(self.is_serving)
 
     def restart(self) -> None:

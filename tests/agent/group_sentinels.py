@@ -18,6 +18,7 @@ from tests.dataplane.sentinels import TMPFS
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.desired_states import group_state
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.process_logs import LOGS
 from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
@@ -129,7 +130,7 @@ class Sentinels:
             f"bind-source-addr {address}",
             "protected-mode no",
             f"dir {folder}",
-            f"logfile {folder / 'log'}",
+            f"logfile {LOGS.keep(folder / 'log')}",
             *self._users(self.key),
             f"sentinel myid {sha1(str(ordinal).encode(), usedforsecurity=False).hexdigest()}",
             "sentinel resolve-hostnames yes",

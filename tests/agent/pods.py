@@ -27,6 +27,7 @@ import valkey
 
 from tests.dataplane.servers import BUS_PORT, PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.process_logs import LOGS
 from valkey_components.config.versions import aof_checks_acl, image_of
 from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE
 from valkeyctl.agent.server.client import connect_authenticated
@@ -167,7 +168,7 @@ class Pod:
 
     def start_agent(self) -> None:
         """Start only the agent."""
-        with (self.folder / "agent.log").open("ab") as log:
+        with LOGS.keep(self.folder / "agent.log").open("ab") as log:
             self.agent = subprocess.Popen(
                 [*DIE_WITH_PARENT, *self.command_prefix, *self.agent_command],
                 cwd=CHECKOUT,
@@ -184,7 +185,7 @@ class Pod:
         self._kubelet.start()
 
     def _run_container(self) -> None:
-        with (self.folder / "server.log").open("ab") as log:
+        with LOGS.keep(self.folder / "server.log").open("ab") as log:
             self.container = subprocess.Popen(
                 [
                     *DIE_WITH_PARENT,

@@ -17,6 +17,7 @@ import valkey
 
 from tests.dataplane.servers import PORT, VERSIONS, Server, binary, eventually, new_address
 from tests.operation import ProgressLog
+from tests.process_logs import LOGS
 from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS, RULES_ON_SENTINELS, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
@@ -81,7 +82,7 @@ class SentinelServer(Server):
             f"bind-source-addr {self.address}",
             "protected-mode no",
             f"dir {self.directory}",
-            f"logfile {self.directory / 'log'}",
+            f"logfile {LOGS.keep(self.directory / 'log')}",
             f"user {OPERATOR.user} on >{OPERATOR.password} {acl_rules}",
             f"sentinel myid {self.sentinel_id}",
             "sentinel resolve-hostnames yes",

@@ -25,6 +25,7 @@ from valkey.crc import key_slot
 
 from dev.local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - imported from here by the tests
 from dev.local.toolchain.servers import binary as installed_binary
+from tests.process_logs import LOGS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.dataplane.wait import Poll
@@ -92,7 +93,7 @@ class Server:
             "bind-source-addr": self.address,
             "protected-mode": "no",
             "dir": str(self.directory),
-            "logfile": str(self.directory / "log"),
+            "logfile": str(LOGS.keep(self.directory / "log")),
             "save": "",
             "appendonly": "no",
             "repl-diskless-sync-delay": "0",
@@ -105,6 +106,7 @@ class Server:
         # Make the kernel kill the server when the test process dies.
         wrapper = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
         self.process = subprocess.Popen([*wrapper, str(binary(self.version)), *arguments], stdout=subprocess.DEVNULL)
+        LOGS.add_server(self.process)
 
     @property
     def _cluster_options(self) -> Mapping[str, str]:
@@ -205,7 +207,9 @@ class ServerSet(Generic[SpecT]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None:
+            LOGS.log_stack_traces()
         for server in self.servers.values():
             server.kill()
         shutil.rmtree(self.root, ignore_errors=True)

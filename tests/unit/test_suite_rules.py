@@ -1,16 +1,14 @@
 """The rules of the test suite. Those of tests/conftest.py are checked in a nested pytest run."""
 
 import ast
-import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.nested_pytest import run_pytest
+
 CHECKOUT = Path(__file__).parents[2]
-TIMEOUT_S = 240
 
 RECORDING_PROPERTY = """
 from hypothesis import given, settings, strategies
@@ -23,24 +21,6 @@ def test_record(worker_id, value):
         print(value.random(), file=file)
 """
 FULL = "--hypothesis-profile=full"
-
-
-def run_pytest(folder: Path, source: str, *options: str) -> subprocess.CompletedProcess[str]:
-    """Run `source` as a test module, beside one passing test, under the suite's conftest.py."""
-    (folder / "conftest.py").write_text((CHECKOUT / "tests" / "conftest.py").read_text())
-    (folder / "test_passing.py").write_text("def test_passing(): pass\n")
-    (folder / "test_subject.py").write_text(f"import pytest\n{source}\n")
-    # The outer run may be an xdist worker.
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    return subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", *options],
-        cwd=folder,
-        env=environment | {"PYTHONPATH": str(CHECKOUT)},
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT_S,
-        check=False,
-    )
 
 
 @pytest.mark.slow

@@ -14,6 +14,7 @@ import valkey
 from dev.local.toolchain.servers import cli
 from tests.dataplane.servers import binary
 from tests.passwords import mount_secret
+from tests.process_logs import LOGS
 from valkey_components.args.sentinel import SentinelArgs
 from valkey_components.manifests.pod.code import sentinel_code
 from valkey_components.manifests.sentinel import config_data
@@ -89,7 +90,7 @@ class SentinelPod:
         subprocess.run(command, env=self.environment(program), check=True, capture_output=True, timeout=DEADLINE_S)
 
     def start(self) -> None:
-        with (self.folder / "log").open("ab") as log:
+        with LOGS.keep(self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 [*self.command_prefix, "sh", str(self.folder / "config" / "sentinel.sh")],
                 env=self.environment(str(binary(self.line))),
@@ -164,7 +165,7 @@ def data_server(folder: Path, line: str, address: str, primary: str, host: str =
         "primaryauth": DEFAULT_PASSWORD,
         "replica-announce-ip": host or address,
         "repl-diskless-sync-delay": 0,
-        "logfile": folder / "log",
+        "logfile": LOGS.keep(folder / "log"),
         "save": '""',
         **({"replicaof": f"{primary} {PORT}"} if primary else {}),
     }

@@ -19,6 +19,7 @@ from dev.local.toolchain.servers import cli
 from tests.core import core_on_newest, each_version
 from tests.dataplane.servers import VERSIONS, binary, peak_resident_kb
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.process_logs import LOGS
 from tests.timeouts import TIMEOUT_S
 from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data, start_hash
@@ -94,7 +95,7 @@ class Pod:
 
     def start(self) -> None:
         self.start_agent()
-        with (self.folder / "log").open("ab") as log:
+        with LOGS.keep(self.folder / "log").open("ab") as log:
             script = str(self.folder / "config" / "start.sh")
             self.process = subprocess.Popen(["sh", script], env=self.environment, stdout=log, stderr=log)
         deadline = time.monotonic() + TIMEOUT_S
@@ -109,7 +110,7 @@ class Pod:
 
     def start_agent(self) -> None:
         if self.agent is None:
-            with (self.folder / "agent.log").open("ab") as log:
+            with LOGS.keep(self.folder / "agent.log").open("ab") as log:
                 command = [sys.executable, "-m", "valkeyctl.agent"]
                 self.agent = subprocess.Popen(command, cwd=CHECKOUT, env=self.environment, stdout=log, stderr=log)
             _eventually(self._agent_is_listening)

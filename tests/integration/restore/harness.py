@@ -18,6 +18,7 @@ from unittest.mock import patch
 from valkey.crc import key_slot
 
 from tests.dataplane.servers import NEWEST, PORT, Server, binary, new_address
+from tests.process_logs import LOGS
 from tests.timeouts import TIMEOUT_S, wait_until
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.backup import bootstrap, main, sources
@@ -202,7 +203,11 @@ def scratch_server(
     with tempfile.TemporaryDirectory() as directory:
         arguments = server_arguments(config or {}, modules, directory)
         environment = {**os.environ, **ENVIRONMENT}
-        with subprocess.Popen([binary(version), *arguments], stdout=subprocess.DEVNULL, env=environment) as process:
+        with (
+            tempfile.NamedTemporaryFile(prefix="scratch-", suffix=".log") as log,
+            subprocess.Popen([binary(version), *arguments], stdout=log, env=environment) as process,
+        ):
+            LOGS.keep(Path(log.name))
             try:
                 yield ScratchServer(Path(directory), process)
             finally:
