@@ -4,16 +4,8 @@
 # An argument may name several parts. Those run two at a time with one worker each, so that no core waits for a part's last test.
 # With RESUME=1, a part is not run again if its latest run on this revision passed.
 # `--next TEXT`, before the parts, ends the summary with that line.
+# `--revision` only prints the revision that a run would record.
 set -euo pipefail
-next=""
-if [[ ${1:-} == --next ]]; then
-  next=$2
-  shift 2
-fi
-export runs=tests/.results/runs.tsv summary=tests/.results/summary.tsv
-mkdir -p "${runs%/*}"
-touch "$runs"
-: > "$summary"
 
 # Prints the commit, or `none` if a result would not describe it: files have changed, or the tests may be filtered.
 revision() {
@@ -24,6 +16,20 @@ revision() {
     echo none
   fi
 }
+
+if [[ ${1:-} == --revision ]]; then
+  revision
+  exit
+fi
+next=""
+if [[ ${1:-} == --next ]]; then
+  next=$2
+  shift 2
+fi
+export runs=tests/.results/runs.tsv summary=tests/.results/summary.tsv
+mkdir -p "${runs%/*}"
+touch "$runs"
+: > "$summary"
 
 # Runs the part $1, and passes the other arguments to make.
 run_part() {

@@ -12,6 +12,8 @@ EXCLUSIVE_PARTS := memory chaos outages
 FULL_PARTS := $(PROCESS_PARTS) $(PAIRED_PARTS) $(EXCLUSIVE_PARTS)
 COMPAT_PARTS := versions clients ipv6 cgroup-v2 platform
 PARTS := $(FULL_PARTS) $(COMPAT_PARTS)
+# `make release-gate` runs these in this order. Those that need no cluster come first, so that it takes no CPU from them.
+GATE_PARTS := check $(QUICK_SUITES) cgroup-v2 $(E2E_SUITES) upgrade security chaos
 
 # Without bytecode, each worker and each process that a test starts would compile the project again.
 PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tests/.results/$(@:test-%=%).xml
@@ -19,7 +21,7 @@ PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tes
 E2E = $(PYTEST) --timeout=2700
 
 .NOTPARALLEL:
-.PHONY: test test-e2e test-full test-compat chaos coverage list-parts valkey-server local-cluster $(addprefix test-,$(SUITES) $(PARTS))
+.PHONY: test test-e2e test-full test-compat release-gate test-check chaos coverage list-parts valkey-server local-cluster $(addprefix test-,$(SUITES) $(PARTS))
 $(addprefix test-,$(SUITES) $(PARTS)): venv
 
 test: valkey-server  ## the unit tests, and the core tests on Valkey processes, without Kubernetes (under ten minutes)
@@ -36,6 +38,12 @@ test-full:  ## the long tests (about three hours); PART=… runs one part of `ma
 
 test-compat:  ## the tests of other Valkey versions, client libraries and platforms; accepts PART=… and RESUME=1
 	@$(RUN_PARTS) $(or $(PART),$(COMPAT_PARTS))
+
+release-gate: require-root valkey-server  ## the tests that a release must pass, one at a time; resumes while the product is unchanged
+	@$(PY) -m dev.tools.release_gate $(GATE_PARTS)
+
+# Lets tests/run.sh record `make check` like a suite.
+test-check: check
 
 SEED ?= 1
 chaos: local-cluster  ## run the fault campaign of SEED=… (about 20 minutes); STEPS=… replaces its steps

@@ -1,4 +1,4 @@
-"""The Makefile's test suites: coverage of all test files, and the record of runs."""
+"""The Makefile's test suites: coverage of all test files, the record of runs, and the release gate."""
 
 import os
 import re
@@ -61,6 +61,7 @@ class Checkout:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self.output = ""
         (folder / "Makefile").write_text("local-cluster:\n\t@echo cluster\ntest-%:\n\t@echo ran $*; $($*)\n")
         (folder / ".gitignore").write_text("tests\n")
         self.git("init")
@@ -80,6 +81,14 @@ class Checkout:
         env = {"PATH": os.environ["PATH"], **variables}
         result = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, check=False)
         return result.returncode, sorted(re.findall(r"ran (\w)$", result.stdout, re.MULTILINE))
+
+    def gate(self, **variables: str) -> tuple[int, list[str]]:
+        """Run a release gate of `check`, `a` and `b`. Return the exit status, and the executed parts in order."""
+        command = [sys.executable, "-m", "dev.tools.release_gate", "check", "a", "b"]
+        env = {"PATH": os.environ["PATH"], "PYTHONPATH": str(CHECKOUT), **variables}
+        result = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, check=False)
+        self.output = result.stdout + result.stderr
+        return result.returncode, re.findall(r"^ran (\w+)$", result.stdout, re.MULTILINE)
 
     def records(self) -> list[list[str]]:
         return [line.split("\t") for line in (self.folder / "tests/.results/runs.tsv").read_text().splitlines()]
@@ -120,3 +129,48 @@ def test_run_that_does_not_describe_a_commit_has_no_revision(tmp_path: Path, var
     checkout = Checkout(tmp_path)
     assert [checkout.run(RESUME="1", **variables) for _ in range(2)] == [(0, ["a", "b"])] * 2
     assert {record[0] for record in checkout.records()} == {"none"}
+
+
+def test_gate_has_the_suites_of_ci_and_only_existing_targets() -> None:
+    parts = make("release-gate").stdout.partition("dev.tools.release_gate")[2].split()
+    gate = make(*(f"test-{part}" for part in parts))
+    assert gate.returncode == 0, gate.stderr
+    assert "ruff check" in gate.stdout
+    commands = [shlex.split(line.partition(" -m pytest ")[2]) for line in gate.stdout.splitlines()]
+    assert [command for command in pytest_commands("test", "test-e2e") if command not in commands] == []
+
+
+def test_gate_stops_at_a_failure_and_resumes_there(tmp_path: Path) -> None:
+    checkout = Checkout(tmp_path)
+    assert checkout.gate(a="false") == (1, ["check", "a"])
+    assert checkout.gate() == (0, ["a", "b"])
+    assert checkout.gate() == (0, [])
+    assert re.search(r"\| `a` .* \| 1 \|\n\| `b` .* \| 0 \|", checkout.output)
+    checkout.run(b="false")
+    assert checkout.gate() == (0, ["b"])
+
+
+def test_gate_reuses_only_results_of_the_same_product(tmp_path: Path) -> None:
+    checkout = Checkout(tmp_path)
+    checkout.gate()
+    (tmp_path / "README.md").touch()
+    checkout.commit()
+    assert checkout.gate() == (0, ["check"])
+    (tmp_path / "__main__.py").touch()
+    checkout.commit()
+    assert checkout.gate() == (0, ["check", "a", "b"])
+
+
+@pytest.mark.parametrize(
+    ("variables", "executed"),
+    [
+        pytest.param({"PYTEST_ADDOPTS": "-k one"}, [], id="filtered"),
+        pytest.param({"a": "touch new.py"}, ["check", "a"], id="edited"),
+        pytest.param({"a": "git checkout HEAD~"}, ["check", "a"], id="another commit"),
+    ],
+)
+def test_gate_needs_one_unchanged_commit(tmp_path: Path, variables: dict[str, str], executed: list[str]) -> None:
+    checkout = Checkout(tmp_path)
+    checkout.commit()
+    assert checkout.gate(**variables) == (1, executed)
+    assert "error: the release gate has not passed" in checkout.output
