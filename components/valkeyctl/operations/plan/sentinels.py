@@ -1,4 +1,4 @@
-"""The Sentinel rollout planner.
+"""The Sentinel rollout planner. Pure.
 
 It replaces one Sentinel at a time, and only while all others are reachable, see every monitored primary as up, and
 could fail it over without that Sentinel. The next replacement therefore waits until a restarted Sentinel is back.
@@ -9,11 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Client, raise_errors
-from valkeyctl.dataplane.connection.pool import parsing_replies
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import Sentinel, majority
 from valkeyctl.operations.plan.rollout import outdated_and_stopped
 from valkeyctl.operations.plan.rollout_model import Await, Finished, Pods, Replace, awaits_lower_pod, is_replaceable
@@ -42,18 +38,6 @@ class PrimaryStatus:
 _PRIMARY_DOWN = "the primary is down"
 Monitored = Mapping[str, PrimaryStatus]
 """The primaries that one Sentinel monitors, by name."""
-
-
-def query_monitored(session: Client) -> Monitored:
-    """Run `SENTINEL MASTERS`, and `SENTINEL CKQUORUM` for each name."""
-    (names_reply,) = raise_errors(session.execute([observe.INFO_SENTINEL]))
-    with parsing_replies(session, "the server is not a Sentinel"):
-        monitored = observe.parse_monitored_names(names_reply)
-    replies = session.execute([observe.ckquorum_command(name) for name in monitored]) if monitored else []
-    return {
-        name: PrimaryStatus(voters, not is_up, reply.problem if isinstance(reply, errors.ReplyError) else "")
-        for (name, (is_up, voters)), reply in zip(monitored.items(), replies, strict=True)
-    }
 
 
 SentinelStep = Finished | Replace | Await
@@ -86,7 +70,7 @@ def plan_sentinel_rollout(
     if not outdated:
         if unreachable:
             return _await_response(unreachable)
-        # The others can get their volumes only after the Pod that is stopping.
+        # Pods get their volumes in ascending order, so the remaining ones wait for the Pod that is being replaced.
         return Await("waiting for a Pod to stop") if any(pod.volume_change for pod in pods.values()) else Finished()
     # Replace an unreachable Sentinel first: only a new Pod fixes it.
     candidate = next((member for member in outdated if member in unreachable), outdated[0])
@@ -94,7 +78,7 @@ def plan_sentinel_rollout(
 
 
 def unhealthy_names(reports: Mapping[Member, Monitored]) -> Mapping[str, str]:
-    """Return the problem of each name that the rollout cannot fix and can only wait for.
+    """Return, by monitored name, the problems that replacing a Sentinel would not fix.
 
     Either a majority of the Sentinels that monitor the name see its primary as down, or some of its voters no longer
     monitor it. A majority is enough because a Sentinel that has just started considers the primary up.
@@ -136,7 +120,8 @@ def _await_quorum_without(
             if status.problem:
                 return Await(f"waiting for {member} to report {name} as healthy: {status.problem}")
         missing = [member for member in others if member not in monitoring]
-        # New Sentinels get the name from its `PrimaryAssignment`, which runs later. A majority without them suffices.
+        # A Sentinel that this update adds monitors nothing until `PrimaryAssignment` runs, which is after this rollout.
+        # So wait for the missing Sentinels only if the others are not a majority.
         if missing and len(monitoring) < majority(_voters(reports, name)):
             return Await(f"waiting for {missing[0]} to monitor {name} again")
     return None

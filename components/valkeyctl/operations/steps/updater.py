@@ -228,18 +228,30 @@ class Updater(Operation, ABC, Generic[SpecT]):
 
     @abstractmethod
     def prepare(self) -> None:
-        """Do what must precede the new spec in the status and at the agents. A failure leaves the old spec in both."""
+        """Run the checks and preparations that must succeed before the new spec is published.
 
+        If this fails, the status and the agents still have the old spec.
+        """
+
+    @abstractmethod
     def replace_pods(self) -> None:
-        """Replace the outdated Pods, and wait until every member is in sync. No slot migrates."""
-        self.reconcile()
+        """Replace the outdated Pods, and wait until every member is in sync.
+
+        No slot migrates, and a primary moves only if its Pod must be replaced. This runs the same loop as `reconcile`,
+        because each new Pod must join and synchronize before the next one may stop.
+        """
 
     def migrate_slots(self) -> None:
         """Migrate the slots of `pending_migration`. Also raises MigrationRefusedError."""
 
     @abstractmethod
     def reconcile(self) -> None:
-        """Repair whatever differs from the spec, including an outdated Pod, and place the primaries."""
+        """Repair whatever differs from the spec, and place the primaries.
+
+        The earlier stages normally leave no Pod to replace and no slot to migrate. But a server can start to crash on
+        old settings, and a node that did not respond can return with misplaced slots. A repair would wait forever in
+        those cases, so this runs the same loop as `replace_pods` and `migrate_slots`, with the same safety rules.
+        """
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:
         """Publish the members' zones to clients. `zones` is the result of `record_zones`."""

@@ -398,17 +398,15 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             # A switchover request left by a killed run would fire as soon as its target is in sync again.
             cancel_switchover(api, namespace, instance)
 
+    def replace_pods(self) -> None:
+        """Replace the outdated Pods, and update the EndpointSlices and the Sentinels for the new ones."""
+        self._roll_out()
+
     def reconcile(self) -> None:
-        """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
-        request = pending_switchover(self._desired, self._reporter.status)
-        if request is not None and request.to is not None and self._context.finished:
-            self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
-        view = self._rollout.run()
-        self._write_endpoints(view)
-        self._await_removed_pods()
-        reconcile_sentinels(self._loop)
+        """Reconcile the servers and Sentinels, and finally switch over to the desired primary."""
+        view = self._roll_out()
         if self._desired.source is None:
-            self._place_primary(view, request)
+            self._place_primary(view, pending_switchover(self._desired, self._reporter.status))
         reconcile_sentinels(self._loop)
         # Observe again: the primary may have changed while the Sentinels were reconciled.
         self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
@@ -416,6 +414,17 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         if self._desired.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
             delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
+
+    def _roll_out(self) -> ReplicationView:
+        """Run the loop that repairs the group and replaces its outdated Pods. Return the last observation."""
+        request = pending_switchover(self._desired, self._reporter.status)
+        if request is not None and request.to is not None and self._context.finished:
+            self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
+        view = self._rollout.run()
+        self._write_endpoints(view)
+        self._await_removed_pods()
+        reconcile_sentinels(self._loop)
+        return view
 
     def _await_removed_pods(self) -> None:
         """Wait for the Pods that a scale-in has deleted: Sentinels cannot forget a server that still replicates.

@@ -32,13 +32,13 @@ from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import SentinelInputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client, reading_once
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites, PlannedTemplates
+from valkeyctl.operations.observe.sentinels import query_monitored
 from valkeyctl.operations.observe.watched import WatchedSentinels
 from valkeyctl.operations.plan.rollout import describe_image_drift
 from valkeyctl.operations.plan.rollout_model import Await, Finished, Replace, awaits_lower_pod, rollout_pods
 from valkeyctl.operations.plan.sentinels import (
     Monitored,
     plan_sentinel_rollout,
-    query_monitored,
     unhealthy_names,
 )
 from valkeyctl.operations.plan.stranded import (
