@@ -142,7 +142,7 @@ class Servers(Generic[ArgsT_co]):
     def _may_add_replica(self) -> bool:
         """Return whether a rollout adds a temporary replica to a shard that has no replica.
 
-        It does not if each member has an external Service. The temporary Pod would have none, so clients outside
+        It does not if each member has an external Service. The temporary replica would have none, so clients outside
         Kubernetes could not follow a redirection to it.
         """
         args = self.args

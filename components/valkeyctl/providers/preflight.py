@@ -14,7 +14,7 @@ from valkeyctl.operations.check import chain
 from valkeyctl.operations.check.lost import is_lost
 from valkeyctl.operations.inputs.change import Change, parse_preflight
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed, is_unknown
-from valkeyctl.operations.observe.surge import has_extra_copy
+from valkeyctl.operations.observe.temporary_replicas import has_leftover_copies
 from valkeyctl.operations.report.preflight import preview
 from valkeyctl.operations.steps.auth.secret_distribution import targets_of
 from valkeyctl.providers.base import Props, Provider
@@ -93,8 +93,8 @@ class PreflightProvider(Provider):
         if outputs.lost is not None:
             props = {**props, "lost": is_lost(outputs)}
         with suppress(ValkeyctlError):
-            if props.get("has_extra_copy") and not has_extra_copy(outputs.api, outputs):
-                props = {**props, "has_extra_copy": None}
+            if props.get("has_leftover_copies") and not has_leftover_copies(outputs.api, outputs):
+                props = {**props, "has_leftover_copies": None}
         return dynamic.ReadResult(id_, props)
 
     def on_create(self, props: Props, request: Request) -> dynamic.CreateResult:

@@ -48,7 +48,11 @@ def test_update_runs_the_stages_of_its_preview(sandbox: Sandbox, kube: Kube) -> 
     stack.env["ADD_LABEL"] = "true"
     preview = stack.run("preview")
     assert_ran_as_previewed(
-        preview, stack.up(timeout_s=ROLLOUT_TIMEOUT_S), "add extra copies", "replace Pods", "remove extra copies"
+        preview,
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S),
+        "add temporary replicas",
+        "replace Pods",
+        "remove temporary replicas",
     )
 
     # The quota fits two larger Pods, but no third.

@@ -22,7 +22,7 @@ from valkeyctl.kube.labels import TEMPORARY_LABEL
 from valkeyctl.operations.apply import publication
 from valkeyctl.operations.steps.pods import watch
 from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.steps.rollout import surge
+from valkeyctl.operations.steps.rollout import temporary_replicas
 from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.execute import ClusterRollout, GroupRollout
 from valkeyctl.operations.steps.updater import Observation
@@ -127,7 +127,7 @@ def instance(
 
         monkeypatch.setattr(ProgressReporter, "record_steps", record)
         monkeypatch.setattr(rollout, "_switch_over", switch)
-        monkeypatch.setattr(surge, "NO_ROOM_TIMEOUT_S", 0.5)
+        monkeypatch.setattr(temporary_replicas, "NO_ROOM_TIMEOUT_S", 0.5)
         yield created
 
 
@@ -152,9 +152,9 @@ def test_shards_go_together_and_switch_over_once(instance: Instance, capsys: pyt
     assert "3 of 3 shards at a time" in preview
     instance.roll_out()
     assert re.findall("(?m)^stage: (.*)", capsys.readouterr().err) == [
-        "add extra copies",
+        "add temporary replicas",
         "replace Pods",
-        "remove extra copies",
+        "remove temporary replicas",
     ]
     assert [member.ordinal for member in instance.sets.made] == [2, 2, 2, 1, 1, 1, 0, 0, 0]
     assert {step.partition(":")[0] for step in instance.steps if "switch over" in step} == {"s0-1", "s1-1", "s2-1"}

@@ -18,12 +18,12 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExternalAccess, ExtraCopyMode
-from valkeyctl.operations.observe import surge
-from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.observe import temporary_replicas
+from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.plan.rollout import await_extra_copies
 from valkeyctl.operations.plan.rollout_model import ObservedCluster, Replace
-from valkeyctl.operations.plan.surge import needs_extra_copy
-from valkeyctl.operations.steps.rollout.surge import NoRoomError, RoomWatch
+from valkeyctl.operations.plan.temporary_replicas import needs_extra_copy
+from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError, RoomWatch
 from valkeyctl.providers.preflight import PreflightProvider
 
 DESIRED = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, extra_copy=ExtraCopyMode.PREFERRED)
@@ -64,15 +64,15 @@ def test_obstacle_is_named(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch, spec: Fields, pod: Fields, cause: str
 ) -> None:
     fake.put(f"{NAMESPACE}/persistentvolumeclaims/data-sessions-s0-2", {"metadata": {"name": "data-sessions-s0-2"}})
-    monkeypatch.setattr(surge, "read_certificates", Mock())
-    monkeypatch.setattr(surge, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
+    monkeypatch.setattr(temporary_replicas, "read_certificates", Mock())
+    monkeypatch.setattr(temporary_replicas, "verify_certificates", lambda _, hosts: Mock(missing_names=hosts))
     discovery = MemberDiscovery(api, "valkey", "sessions")
-    assert cause in surge.find_obstacle(replace(DESIRED, **spec), discovery, [replace(OUTDATED, **pod)])
+    assert cause in temporary_replicas.find_obstacle(replace(DESIRED, **spec), discovery, [replace(OUTDATED, **pod)])
 
 
 def test_only_a_lasting_lack_of_room_counts() -> None:
     clock = Mock(now=Mock(side_effect=[0, 10, 20, 30, 40]))
-    watch = RoomWatch(Shape(surge=1).of(DESIRED), clock)
+    watch = RoomWatch(SpecOverrides(temporary_replicas=1).apply_to(DESIRED), clock)
     rejected = pod_of(EXTRA, phase="Absent", reason="FailedCreate", message="exceeded quota")
     for pod in (rejected, pod_of(EXTRA), rejected, rejected):
         watch.check([pod])
@@ -112,7 +112,7 @@ def test_preflight_keeps_the_extra_copy_until_an_update_has_removed_it(api: Api,
     inputs = props(fake, objects=[], architecture="replica", replicas=1)
     write_desired_state(api, "valkey", replace(state, has_extra_copy=True))
     resumed = provider.check(inputs, inputs).inputs
-    assert resumed["has_extra_copy"] is True
+    assert resumed["has_leftover_copies"] is True
     write_desired_state(api, "valkey", replace(state, replicas=1))
     later = provider.check(resumed, inputs).inputs
     assert provider.diff("id", resumed, later).changes
@@ -138,7 +138,7 @@ def test_copy_needs_quota_for_the_peak(
     def obstacle(hard_mib: int) -> str:
         status = {"hard": {"limits.memory": f"{hard_mib}Mi"}, "used": {"limits.memory": f"{2 * admitted_mib}Mi"}}
         fake.put(f"{NAMESPACE}/resourcequotas/team", {"spec": {}, "status": status})
-        return surge.find_obstacle(desired, MemberDiscovery(api, "valkey", "sessions"), [OUTDATED])
+        return temporary_replicas.find_obstacle(desired, MemberDiscovery(api, "valkey", "sessions"), [OUTDATED])
 
     assert not obstacle(needed_mib)
     assert f"needs {needed_mib}Mi of limits.memory" in obstacle(needed_mib - 1)

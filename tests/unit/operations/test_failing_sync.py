@@ -13,10 +13,10 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import ReplicaLink
 from valkeyctl.operations.apply.publication import report_failure
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
-from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.plan.rollout_model import RolloutOptions
 from valkeyctl.operations.steps.rollout.execute import ClusterRollout
-from valkeyctl.operations.steps.rollout.surge import NoRoomError, RoomWatch
+from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError, RoomWatch
 
 REPLICA, EXTRA = Member(0, 1), Member(0, 2)
 DOWN = ReplicaLink(up=False, syncing=False, was_up=False)
@@ -38,7 +38,7 @@ def after(links: Sequence[ReplicaLink], member: Member = EXTRA) -> Deadline:
 
 def plan_pass(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Member] = ()) -> None:
     rollout = simulate_rollout(spec_of(1, 2))
-    desired = Shape(surge=1).of(AssignmentInputs(replicas=1, extra_copy=mode))
+    desired = SpecOverrides(temporary_replicas=1).apply_to(AssignmentInputs(replicas=1, extra_copy=mode))
     session = Mock(desired=desired)
     session.spec = rollout.spec
     pods = [replace(pod, terminating=member in terminating) for member, pod in rollout.pods.items()]

@@ -31,7 +31,7 @@ from valkeyctl.operations.check.immutable import refuse_unsafe
 from valkeyctl.operations.inputs.change import Change, parse_preflight
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.inputs.templates import PlannedTemplate
-from valkeyctl.operations.observe import surge
+from valkeyctl.operations.observe import temporary_replicas
 from valkeyctl.operations.observe.instance import observe_pods
 from valkeyctl.operations.observe.limits import read_limits
 from valkeyctl.operations.observe.pending import PendingWrites
@@ -184,8 +184,8 @@ def test_temporary_replica_is_checked_for_the_fallback(
         world.fake.put(f"{claims_path('valkey')}/data-sessions-s0-1", {})
     if "not valid" in fact:
         desired = replace(desired, credentials={"tls": "own"})
-        monkeypatch.setattr(surge, "read_certificates", Mock())
-        monkeypatch.setattr(surge, "verify_certificates", reject_names)
+        monkeypatch.setattr(temporary_replicas, "read_certificates", Mock())
+        monkeypatch.setattr(temporary_replicas, "verify_certificates", reject_names)
     trial_pod = unschedulable(0, 1, fact) if "memory" in fact else pod(0)
     DryRunNode(world.fake, lambda _spec: trial_pod["status"])
     pods = [replace(state, has_claim=True) for state in world.pods() if state.member == PRIMARY]
@@ -359,12 +359,14 @@ def observe(world: World, limit_mib: int) -> tuple[list[str], ResizePlan]:
     size = {"requests": {"memory": f"{limit_mib}Mi"}, "limits": {"memory": f"{limit_mib}Mi"}}
     desired = AssignmentInputs(replicas=1, workload_revision=f"base+{limit_mib}", size=size)
     desired = replace(desired, namespace="valkey", extra_copy=ExtraCopyMode.PREFERRED)
-    pods = observe_pods(desired, world.discovery, PendingWrites(desired.workload_revision), surge=0, formed=True)
+    pods = observe_pods(
+        desired, world.discovery, PendingWrites(desired.workload_revision), temporary_replicas=0, formed=True
+    )
     return [stage.name for stage in plan_update(desired, pods.state).stages], pods.resize
 
 
 def test_higher_limit_precedes_the_first_sync_of_a_rollout(world: World) -> None:
-    rollout = ["add extra copies", "replace Pods", "remove extra copies", "reconcile"]
+    rollout = ["add temporary replicas", "replace Pods", "remove temporary replicas", "reconcile"]
     for member in MEMBERS:
         world.manifest(member)["metadata"]["annotations"][REVISION_ANNOTATION] = "other+256"
     assert observe(world, 128)[0] == rollout, "a lower limit comes with the new Pods"
@@ -401,11 +403,11 @@ def test_transform_turns_a_resize_into_a_rollout_also_in_the_preview(world: Worl
     desired = replace(desired, size={"requests": {"memory": "128Mi"}, "limits": {"memory": "128Mi"}})
     pending = PendingWrites(world.revision, {"sessions-s0": PlannedTemplate.of(1, planned["spec"]["template"])})
     world.declare(256)
-    previewed = observe_pods(desired, world.discovery, pending, surge=0, formed=True).state
+    previewed = observe_pods(desired, world.discovery, pending, temporary_replicas=0, formed=True).state
     world.fake.put(f"{SETS}/sessions-s0", planned)
-    applied = observe_pods(desired, world.discovery, PendingWrites(), surge=0, formed=True).state
+    applied = observe_pods(desired, world.discovery, PendingWrites(), temporary_replicas=0, formed=True).state
     assert previewed.resizable == applied.resizable == set(() if transformed else MEMBERS)
-    assert not any(was_foreseen(state, "base+128") for state in applied.pods), "a surge must check its PVCs itself"
+    assert not any(was_foreseen(state, "base+128") for state in applied.pods), "the update must check the PVCs"
 
 
 def limit_quota(world: World, hard_mib: int) -> None:

@@ -14,17 +14,17 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.plan.model import (
+    AddTemporaryReplicas,
     History,
     Migrate,
     Observed,
     PendingMigration,
     Reconcile,
-    Replace,
+    RemoveTemporaryReplicas,
     Resize,
-    ScaleIn,
-    Shape,
+    RollingUpdate,
+    SpecOverrides,
     Stage,
-    Surge,
 )
 from valkeyctl.operations.plan.update import plan_update
 
@@ -84,7 +84,7 @@ class World:
         return Observed(
             formed=True,
             pods=[self._state(ordinal) for ordinal in range(1 + self.replicas)],
-            surge=len(self.pods) - 1 - self.replicas,
+            temporary_replicas=len(self.pods) - 1 - self.replicas,
             resizable=resizable,
             growable=frozenset(one for one, pod in outdated.items() if pod.memory < wanted.memory) - resizable,
             obstacle="quota" if self.faults.quota else "",
@@ -119,16 +119,16 @@ class World:
                 self.pods[member.ordinal] = replace(self.pods[member.ordinal], memory=self.template.memory)
                 yield
             return
-        spec = (Shape() if isinstance(stage, Reconcile) else stage.shape).of(self.desired)
+        spec = (SpecOverrides() if isinstance(stage, Reconcile) else stage.overrides).apply_to(self.desired)
         has_volumes = all(self.pods[ordinal].volume for ordinal in range(1 + self.replicas))
         assert has_volumes or not spec.persistent, "the agents would count on volumes that do not exist"
-        if isinstance(stage, Surge | ScaleIn):
+        if isinstance(stage, AddTemporaryReplicas | RemoveTemporaryReplicas):
             yield from self._scale(1 + spec.replicas)
             return
-        assert len(self.pods) == 1 + spec.replicas, "only a surge and a scale-in change the number of Pods"
+        assert len(self.pods) == 1 + spec.replicas, "no other stage changes the number of Pods"
         self._sync()
         yield
-        if isinstance(stage, Replace):
+        if isinstance(stage, RollingUpdate):
             yield from self._replace(is_in_memory=not spec.persistent)
         elif isinstance(stage, Migrate) and not (stage.precedes_rollout and self.faults.large_key):
             assert self.migration is PendingMigration.READY or set(self.pods.values()) == {self.template}
@@ -206,12 +206,12 @@ def test_killed_update_is_resumed_or_reverted_without_stopping_the_last_copy(
         (
             Faults(),
             PendingMigration.NEEDS_NEW_PODS,
-            "resize Pods, add extra copies, replace Pods, migrate slots, remove extra copies, reconcile",
+            "resize Pods, add temporary replicas, replace Pods, migrate slots, remove temporary replicas, reconcile",
         ),
         (
             Faults(),
             PendingMigration.READY,
-            "resize Pods, add extra copies, migrate slots, replace Pods, remove extra copies, reconcile",
+            "resize Pods, add temporary replicas, migrate slots, replace Pods, remove temporary replicas, reconcile",
         ),
         (Faults(quota=True), PendingMigration.NONE, "resize Pods, replace Pods, reconcile"),
         (
@@ -222,7 +222,7 @@ def test_killed_update_is_resumed_or_reverted_without_stopping_the_last_copy(
         (
             Faults(no_room_for_member=True),
             PendingMigration.NONE,
-            "resize Pods, add extra copies, replace Pods, remove extra copies, replace Pods, reconcile",
+            "resize Pods, add temporary replicas, replace Pods, remove temporary replicas, replace Pods, reconcile",
         ),
     ],
 )

@@ -1,8 +1,10 @@
-"""A pause and a resume within one update, for a change that old and new Pods cannot share (ADR 18).
+"""A pause and a resume within one update, for a change such as enabling TLS (ADR 18).
+
+Old and new Pods could not connect to each other after such a change, so all old Pods must stop first.
 
 Pulumi writes each StatefulSet once per update, so this module scales them to zero itself. Pulumi then applies the new
-Pod template and the number of Pods in one write, and takes `spec.replicas` back. If it has nothing to write, as after a
-revert, `SentinelMonitor` and the instance's update restore that number.
+Pod template and the number of Pods in one write, and owns `spec.replicas` again. After a revert, Pulumi has nothing to
+write. `SentinelMonitor` and the instance's update then scale the StatefulSets up.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The checks of the temporary replicas that `Preflight` cannot foresee, as after a resize in place has failed."""
+"""The checks of temporary replicas for a rollout that `Preflight` did not expect.
+
+`Preflight` normally makes these checks before anything changes. But it cannot know that a resize in place will fail, or
+that a Pulumi transform changes the Pod template. The update then makes the checks itself.
+"""
 
 from __future__ import annotations
 
@@ -13,16 +17,16 @@ from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.pods.workloads import name_of, storage_of, template_of
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs
-from valkeyctl.operations.observe.surge import certificate_obstacle
-from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.observe.temporary_replicas import certificate_obstacle
+from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.steps.pods.trial import Trial, replica_pod, run_at_once, trial_inputs
-from valkeyctl.operations.steps.rollout.surge import refuse_retained_claims
+from valkeyctl.operations.steps.rollout.temporary_replicas import refuse_retained_claims
 
 _REVERT = "or revert the change. Until then, a Pod that is recreated gets the new template."
 
 
 def was_foreseen(pod: PodState, revision: str) -> bool:
-    """Return whether `Preflight` knew of this Pod's replacement. It sees no transform and no failed resize. Pure."""
+    """Return whether `Preflight` expected the replacement of this Pod, and has therefore made the checks. Pure."""
     has_other_base = pod.exists and pod.revision != revision and not differs_only_in_size(pod.revision, revision)
     return has_other_base or pod.volume_change is not None
 
@@ -34,7 +38,7 @@ def check_fallback(
 
     Starts a trial Pod for each. Also raises KubeError.
     """
-    members = Shape(surge=1).of(desired).temporary_members
+    members = SpecOverrides(temporary_replicas=1).apply_to(desired).temporary_members
     api = discovery.api
     names = [pod_name(desired.instance, member) for member in members]
     if any(pod.has_claim for pod in pods):

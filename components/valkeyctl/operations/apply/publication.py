@@ -1,4 +1,4 @@
-"""The spec under which a stage runs: its publication, what must precede its Pods, and the report of a failure."""
+"""The publication of a spec to the agents and the workloads, and the report of a failed update."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.inputs.session import AnySession
 from valkeyctl.operations.observe.release import read_release, release_after_update
 from valkeyctl.operations.observe.servers import read_servers
-from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.steps.auth import secret_distribution
 from valkeyctl.operations.steps.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.steps.memory.eviction import prepare_lower_limit
@@ -45,7 +45,7 @@ from valkeyctl.operations.steps.pods.repair import (
 from valkeyctl.operations.steps.pods.zones import record_zones
 from valkeyctl.operations.steps.progress import ProgressReporter
 from valkeyctl.operations.steps.rollout.canary import Canary
-from valkeyctl.operations.steps.rollout.surge import (
+from valkeyctl.operations.steps.rollout.temporary_replicas import (
     create_temporary_claims,
     is_rejected,
     make_room,
@@ -54,16 +54,18 @@ from valkeyctl.operations.steps.updater import AnyUpdater, Topology, UpdateConte
 
 
 class ActiveSpec:
-    """One shape of an instance within an update, which holds the Lease. Methods raise like those of `Updater`.
+    """The spec under which the current stage runs, with an `Updater` that is connected to its members.
+
+    The caller must hold the instance's Lease. Methods raise like those of `Updater`.
 
     Attributes:
         release: The release that the instance records. Valid after `publish`.
     """
 
-    def __init__(self, topology: Topology, shape: Shape, context: UpdateContext) -> None:
+    def __init__(self, topology: Topology, overrides: SpecOverrides, context: UpdateContext) -> None:
         """Connect to the instance, and write the initial status. Raises SecretMissingError or another KubeError."""
-        self.shape = shape
-        self.updater = topology.with_shape(shape).start_update(context)
+        self.overrides = overrides
+        self.updater = topology.with_overrides(overrides).start_update(context)
         self.desired = self.updater.session.desired
         self.bootstrap = BootstrapPhase(self.desired, context)
         self.release = ""
@@ -78,7 +80,10 @@ class ActiveSpec:
         context.reporter.begin(previous, spec, formed=context.formed, finished=context.finished)
 
     def publish(self) -> None:
-        """Publish the spec, scale the workloads to it, and do all else that must precede a new Pod. Runs only once."""
+        """Publish the spec, and scale the workloads to it. A second call does nothing.
+
+        This also prepares what new Pods need: Secrets, zones, and data that fits a lower memory limit.
+        """
         if self._is_published:
             return
         context = self._context
@@ -106,7 +111,7 @@ class ActiveSpec:
         desired = self.desired
         discovery = self.updater.session.discovery
         create_temporary_claims(desired, discovery)
-        scaled = restore_replica_counts(discovery, desired.members, temporary=bool(self.shape.surge))
+        scaled = restore_replica_counts(discovery, desired.members, temporary=bool(self.overrides.temporary_replicas))
         context.reporter.record_steps(scaled, debug=is_routine)
         label_temporary_pods(discovery, desired)
         pods = read_pod_states(discovery, self.updater.session.spec.all_members)
@@ -125,8 +130,11 @@ class ActiveSpec:
     def try_new_release(self) -> bool:
         """Wait until a Pod has stayed Ready, if the update is about to record another release (ADR 31).
 
-        A rollout has done so already, unless no Pod kept the old code: with a single Pod, or after a pause. Returns
-        whether that took any time, in which the Lease has kept the agents from repairing the instance.
+        A rollout normally makes this test before it replaces its second Pod. It cannot if the instance has a single
+        Pod, or if all Pods start with the new code after a pause.
+
+        Returns whether it had to wait. The caller must then reconcile again, because the agents repair nothing while
+        the update holds the Lease.
         """
         context = self._context
         if context.is_release_tried or self.release in ("", release_after_update(self.release, paused=False)):
@@ -135,7 +143,7 @@ class ActiveSpec:
         return Canary(self.updater.session.discovery, context.reporter.deadline).wait(self.desired.members, context)
 
     def close(self) -> None:
-        """Close the connections, and leave the current status to the next spec."""
+        """Close the connections, and store the current status in the context for the next `ActiveSpec`."""
         self.updater.connections.close()
         self._context.previous = read_status(self._context.api, self.desired.namespace, self.desired.instance)
 
@@ -169,7 +177,8 @@ def report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: Progres
     view = getattr(error, "view", None)
     if isinstance(view, View | ReplicationView):
         pods = mark_served_data(pods, view.outcomes.values())
-        # The planner knows only that these members are missing, and its remedy may discard their data.
+        # The planner knows only that members are missing, so its remedy may discard their data. The Pods show why they
+        # are missing, so the advice that follows from them goes first.
         fixes = [*repair_advice(pods), *overload_advice(updater.session.ref.namespace, view.missing.values())]
         error.remedy = " Alternatively: ".join(filter(None, (as_remedy(fixes), error.remedy)))
     try:

@@ -7,8 +7,9 @@ from dataclasses import replace
 
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import BlockedError, MigrationRefusedError
-from valkeyctl.dataplane.model import pod_name
+from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.pods.state import PodState, read_pod_states
+from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.operations.apply.fallback import check_fallback, was_foreseen
 from valkeyctl.operations.apply.publication import ActiveSpec, await_aofs
 from valkeyctl.operations.inputs.props import ExtraCopyMode
@@ -18,17 +19,17 @@ from valkeyctl.operations.observe.resize import (
     ResizePlan,
     describe_obstacles,
 )
-from valkeyctl.operations.observe.surge import read_surge
+from valkeyctl.operations.observe.temporary_replicas import read_temporary_replicas
 from valkeyctl.operations.plan.model import (
+    AddTemporaryReplicas,
     History,
     Migrate,
     Reconcile,
-    Replace,
+    RemoveTemporaryReplicas,
     Resize,
-    ScaleIn,
-    Shape,
+    RollingUpdate,
+    SpecOverrides,
     Stage,
-    Surge,
     UpdatePlan,
 )
 from valkeyctl.operations.plan.rollout_model import rollout_pods
@@ -39,7 +40,7 @@ from valkeyctl.operations.steps.pods.repair import (
     label_temporary_pods,
     restore_replica_counts,
 )
-from valkeyctl.operations.steps.rollout.surge import (
+from valkeyctl.operations.steps.rollout.temporary_replicas import (
     ExtraPods,
     NoRoomError,
     fallback_warning,
@@ -63,8 +64,8 @@ class StageRunner:
         self._context = context
         self._history = History()
         self._has_warned = False
-        surge = read_surge(context.api, desired.ref, desired.replicas, context.previous)
-        self.active = ActiveSpec(topology, Shape(surge), context)
+        temporary_replicas = read_temporary_replicas(context.api, desired.ref, desired.replicas, context.previous)
+        self.active = ActiveSpec(topology, SpecOverrides(temporary_replicas), context)
         self._discovery = self.active.updater.session.discovery
 
     def run(self) -> None:
@@ -78,7 +79,7 @@ class StageRunner:
             try:
                 self._run_stage(stage, pods)
             except NoRoomError as error:
-                if not plan.surge.optional:
+                if not plan.temporary_replicas.optional:
                     raise
                 self._history = replace(self._history, no_room=error.cause)
                 self._start_over()
@@ -86,13 +87,22 @@ class StageRunner:
                 self._history = replace(self._history, stages=(*self._history.stages, stage))
 
     def _observe(self) -> ObservedPods:
-        surge = self.active.shape.surge
-        pods = observe_pods(self._desired, self._discovery, PendingWrites(), surge=surge, formed=self._context.formed)
+        temporary_replicas = self.active.overrides.temporary_replicas
+        pods = observe_pods(
+            self._desired,
+            self._discovery,
+            PendingWrites(),
+            temporary_replicas=temporary_replicas,
+            formed=self._context.formed,
+        )
         migration = self.active.updater.pending_migration(rollout_pods(pods.live))
         return replace(pods, state=replace(pods.state, migration=migration))
 
     def _announce(self, plan: UpdatePlan, resize: ResizePlan) -> None:
-        """Show the next stage, and warn of what the plan does without. Raises NoRoomError if it must not."""
+        """Log the next stage. Warn if Pods cannot be resized in place, or if there is no room for extra copies.
+
+        Raises NoRoomError instead of the second warning if `rollout.extraCopy` is `Required`.
+        """
         context = self._context
         is_first = self._history == History()
         if not plan.only_reconciles:
@@ -100,28 +110,28 @@ class StageRunner:
         if is_first and not resize.resizes:  # Otherwise the `Resizer` warns.
             for line in describe_obstacles(resize.obstacles):
                 context.warn(line)
-        if plan.surge.obstacle and self._desired.extra_copy is ExtraCopyMode.REQUIRED:
-            raise NoRoomError.because(plan.surge.obstacle)
-        if plan.surge.obstacle and not self._has_warned:
+        if plan.temporary_replicas.obstacle and self._desired.extra_copy is ExtraCopyMode.REQUIRED:
+            raise NoRoomError.because(plan.temporary_replicas.obstacle)
+        if plan.temporary_replicas.obstacle and not self._has_warned:
             self._has_warned = True
-            context.warn(fallback_warning(plan.surge.obstacle))
-            context.reporter.recorder.warning("NoExtraCopy", fallback_warning(plan.surge.obstacle))
+            context.warn(fallback_warning(plan.temporary_replicas.obstacle))
+            context.reporter.recorder.warning("NoExtraCopy", fallback_warning(plan.temporary_replicas.obstacle))
 
     def _run_stage(self, stage: Stage, pods: ObservedPods) -> None:
         match stage:
             case Resize():
                 self._resize(pods.resize)
-            case Surge():
-                self._surge(stage.shape, pods.live)
-            case Replace():
-                self._replace(stage.shape)
+            case AddTemporaryReplicas():
+                self._add_temporary_replicas(stage, pods.live)
+            case RollingUpdate():
+                self._replace(stage.overrides)
             case Migrate():
                 self._migrate(stage)
-            case ScaleIn():
-                self._move_primaries(self._desired.replicas + stage.shape.surge)
-                self._publish(stage.shape)
+            case RemoveTemporaryReplicas():
+                self._move_primaries(self._desired.replicas + stage.overrides.temporary_replicas)
+                self._publish(stage.overrides)
             case Reconcile():
-                self._publish(Shape()).reconcile()
+                self._publish(SpecOverrides()).reconcile()
 
     def _resize(self, plan: ResizePlan) -> None:
         """Resize Pods in place. The next plan replaces those that stay outdated (ADR 33)."""
@@ -132,62 +142,75 @@ class StageRunner:
             Resizer(self.active.desired, self._discovery, pool, updater).run(plan)
         self._start_over()
 
-    def _surge(self, shape: Shape, pods: Sequence[PodState]) -> None:
-        """Add temporary Pods. If an extra copy cannot start, remove all of them again."""
+    def _add_temporary_replicas(self, stage: AddTemporaryReplicas, pods: Sequence[PodState]) -> None:
+        """Start the members of `stage` beside the existing `pods`, and publish a spec that includes them."""
+        first_replicas = [member for member in stage.members if member.ordinal < EXTRA_ORDINAL]
+        extra_copies = [member for member in stage.members if member.ordinal == EXTRA_ORDINAL]
         is_checked = any(was_foreseen(pod, self._desired.workload_revision) for pod in pods)
-        if self.active.desired.replicas == 0 and not is_checked:
+        if first_replicas and not is_checked:
             check_fallback(self._desired, self._discovery, pods, self._context.engine)
             self._context.reporter.deadline.restart()
-        extended = shape.of(self._desired)
-        if extended.has_extra_copy:
-            reporter = self._context.reporter
-            base = self._publish(replace(shape, surge=shape.surge - 1))
-            try:
-                ExtraPods(extended, self._discovery, reporter.deadline, base.updater).start()
-            except BlockedError:
-                if any(pod.ready for pod in read_pod_states(self._discovery, extended.extra_members)):
-                    self._move_primaries(base.desired.replicas)
-                reporter.record_steps(restore_replica_counts(self._discovery, base.desired.members), debug=True)
-                raise
-        self._publish(shape)
+        if extra_copies:
+            self._start_extra_copies(extra_copies, stage.overrides)
+        self._publish(stage.overrides)
 
-    def _replace(self, shape: Shape) -> None:
-        active = self._publish(shape)
+    def _start_extra_copies(self, members: Sequence[Member], overrides: SpecOverrides) -> None:
+        """Start the Pods before the published spec includes them. If one cannot start, remove all of them again."""
+        reporter = self._context.reporter
+        without = self._publish(replace(overrides, temporary_replicas=overrides.temporary_replicas - 1))
+        try:
+            ExtraPods(overrides.apply_to(self._desired), self._discovery, reporter.deadline, without.updater).start(
+                members
+            )
+        except BlockedError:
+            if any(pod.ready for pod in read_pod_states(self._discovery, members)):
+                self._move_primaries(without.desired.replicas)
+            reporter.record_steps(restore_replica_counts(self._discovery, without.desired.members), debug=True)
+            raise
+
+    def _replace(self, overrides: SpecOverrides) -> None:
+        """Replace the outdated Pods, and wait until the instance no longer needs the `overrides`."""
+        active = self._publish(overrides)
         active.updater.replace_pods()
-        if shape == Shape():
+        if overrides == SpecOverrides():
             return
-        # A temporary Pod has run the new code the longest. Without it, the wait would start over.
+        # Try a new release before the temporary replicas leave. They have run its code the longest, so the wait is
+        # shortest now. The second call repairs whatever has failed during that wait.
         if active.try_new_release():
             active.updater.replace_pods()
         await_aofs(active.updater.session, self._context.reporter.deadline, self._context)
 
     def _migrate(self, stage: Migrate) -> None:
         try:
-            self._publish(stage.shape).updater.migrate_slots()
+            self._publish(stage.overrides).updater.migrate_slots()
         except MigrationRefusedError:
             # A key that is too large for the old Pods may fit into the new ones. The next plan tries again there.
             if not stage.precedes_rollout:
                 raise
 
     def _move_primaries(self, replicas: int) -> None:
-        """Switch every primary over to a member that a spec with `replicas` has."""
+        """Switch over each primary whose ordinal is above `replicas`, because its Pod is about to be removed."""
         desired = self.active.desired
         reporter = self._context.reporter
         label_temporary_pods(self._discovery, desired)  # For `make_room` and `clean_up_temporary_replicas`.
         if primary := move_primaries(desired.ref, replicas, self.active.updater, is_cluster=bool(desired.cluster)):
             reporter.write(replace(reporter.status, primaries={"s0": pod_name(desired.instance, primary)}))
 
-    def _publish(self, shape: Shape) -> ActiveSpec:
-        if shape != self.active.shape:
-            self._activate(shape)
+    def _publish(self, overrides: SpecOverrides) -> ActiveSpec:
+        if overrides != self.active.overrides:
+            self._activate(overrides)
         self.active.publish()
         return self.active
 
     def _start_over(self) -> None:
-        """Reset the deadline, the timers of the Pods and the known members, which a long attempt has made stale."""
-        self._context.reporter.deadline.restart()
-        self._activate(self.active.shape)
+        """Restart the deadline, and connect to the instance again.
 
-    def _activate(self, shape: Shape) -> None:
+        A resize or a failed start of extra copies can take minutes. That time must not count against the next stage,
+        and the members may have changed meanwhile.
+        """
+        self._context.reporter.deadline.restart()
+        self._activate(self.active.overrides)
+
+    def _activate(self, overrides: SpecOverrides) -> None:
         self.active.close()
-        self.active = ActiveSpec(self._topology, shape, self._context)
+        self.active = ActiveSpec(self._topology, overrides, self._context)

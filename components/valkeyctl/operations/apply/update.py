@@ -50,7 +50,7 @@ from valkeyctl.operations.steps.pods.code import CodeStore
 from valkeyctl.operations.steps.pods.egress import EgressWatch
 from valkeyctl.operations.steps.pods.watch import await_pods_gone, wait_for_sidecars
 from valkeyctl.operations.steps.progress import Health, ProgressReporter, UpdateFailedError
-from valkeyctl.operations.steps.rollout.surge import (
+from valkeyctl.operations.steps.rollout.temporary_replicas import (
     clean_up_temporary_replicas,
 )
 from valkeyctl.operations.steps.updater import AnyUpdater, Topology, UpdateContext, health_outputs

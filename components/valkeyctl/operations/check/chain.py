@@ -23,13 +23,13 @@ from valkeyctl.operations.check import (
     prefetch,
     quota,
     storage,
-    surge,
+    temporary_replicas,
     tls,
     volumes,
 )
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.session import reading_once
-from valkeyctl.operations.observe.surge import has_extra_copy
+from valkeyctl.operations.observe.temporary_replicas import has_leftover_copies
 from valkeyctl.operations.steps.auth import secret_distribution, secret_switch
 
 
@@ -83,7 +83,7 @@ SAFETY_CHECKS = (
     Check(deleted_claims.warn_of_deleted_claims, CHECK),
     Check(volumes.refuse_stale_claims, CHECK),
     Check(volumes.refuse_unsafe_plans, CHECK),
-    Check(surge.check_required_surge, CHECK),
+    Check(temporary_replicas.check_obstacles, CHECK),
     Check(checks.check_source, CHECK, needs_servers=True),
     Check(checks.refuse_unsafe_changes, CHECK, needs_servers=True),
     Check(checks.refuse_downgrade, CHECK, needs_servers=True),
@@ -127,7 +127,7 @@ def check(change: Change) -> CheckResults | None:
     run(CHECK, change, SAFETY_CHECKS)
     observed = {
         "credentials_until_downtime": change.new.credentials_until_downtime,
-        "has_extra_copy": change.new.has_servers and has_extra_copy(change.new.api, change.new),
+        "has_leftover_copies": change.new.has_servers and has_leftover_copies(change.new.api, change.new),
         "larger_claims": storage.larger_claims(change),
         "mutations": pod_templates.find_mutations(change),
         "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),

@@ -20,7 +20,7 @@ from valkeyctl.kube.pods.size import differs_only_in_size
 from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of
 from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_architecture
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.check.surge import foreseen_plan
+from valkeyctl.operations.check.temporary_replicas import foreseen_plan
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.props import Props, is_unknown, parse_inputs
 from valkeyctl.operations.inputs.session import api_server_of, read_published_state

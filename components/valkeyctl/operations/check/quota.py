@@ -15,12 +15,12 @@ from valkeyctl.kube.pods.discovery import PodDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.quota import QuotaLimit, as_admitted, read_quotas
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
-from valkeyctl.operations.check.surge import foreseen_plan, required_surge
+from valkeyctl.operations.check.temporary_replicas import foreseen_plan, required_temporary_replicas
 from valkeyctl.operations.check.volumes import default_class, plan_volumes
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.instance import PodTemplate
 from valkeyctl.operations.observe.quota import ClaimChange, PodChange, find_shortfall, newest_pod, pods_by_member
-from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.plan.model import SpecOverrides
 
 
 class _PodSet(NamedTuple):
@@ -54,8 +54,8 @@ def refuse_growth_beyond_quota(change: Change) -> None:
     pods = [_pod_change(change, pod_set) for pod_set in sets]
     claims = [claim for pod_set in sets for claim in _claim_changes(change, pod_set, limits)]
     if shortfall := find_shortfall(limits, pods, claims):
-        surge = required_surge(change)
-        temporary = f"; this includes temporary Pods, {surge} per shard" if surge else ""
+        temporary_replicas = required_temporary_replicas(change)
+        temporary = f"; this includes temporary replicas, {temporary_replicas} per shard" if temporary_replicas else ""
         raise ChangeRefusedError(
             f"ResourceQuota {shortfall.quota} has no room for the update; nothing was changed",
             where=new.instance,
@@ -99,7 +99,7 @@ def _pod_sets(change: Change) -> Iterator[_PodSet]:
     new = change.new
     has_downtime = change.as_pause.paused  # All old Pods then stop before the first new one starts.
     if new.has_servers:
-        peak = Shape(required_surge(change)).of(new)
+        peak = SpecOverrides(required_temporary_replicas(change)).apply_to(new)
         yield _PodSet(
             new.discovery,
             {member: pod_name(new.instance, member) for member in peak.members},

@@ -67,7 +67,7 @@ def parse_preflight(props: Props) -> PreflightInputs:
     start = known.get("sentinel_start")
     return decode_inputs(
         PreflightInputs,
-        # The property `has_extra_copy` is an observation, whereas the field would mark a member as temporary.
+        # Release 0.5 stored `has_leftover_copies` as `has_extra_copy`, which must not set the field of that name.
         {
             **props,
             "sentinel": known.get("sentinels"),

@@ -9,11 +9,11 @@ from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.observe.resize import ResizePlan, plan_headroom, plan_resize
-from valkeyctl.operations.observe.surge import find_obstacle
+from valkeyctl.operations.observe.temporary_replicas import find_obstacle
 from valkeyctl.operations.observe.volumes import VolumeTracker
-from valkeyctl.operations.plan.model import Observed, Shape
+from valkeyctl.operations.plan.model import Observed, SpecOverrides
 from valkeyctl.operations.plan.rollout_model import Pods
-from valkeyctl.operations.plan.surge import needs_extra_copy
+from valkeyctl.operations.plan.temporary_replicas import needs_extra_copy
 
 
 @dataclass(frozen=True)
@@ -35,10 +35,18 @@ class ObservedPods:
 
 
 def observe_pods(
-    desired: AssignmentInputs, discovery: MemberDiscovery, pending: PendingWrites, *, surge: int, formed: bool
+    desired: AssignmentInputs,
+    discovery: MemberDiscovery,
+    pending: PendingWrites,
+    *,
+    temporary_replicas: int,
+    formed: bool,
 ) -> ObservedPods:
-    """Compare the Pods with the spec. `surge` is the result of `read_surge`. Queries no server. Raises KubeError."""
-    current = Shape(surge).of(desired)
+    """Compare the Pods with the spec. Queries no server. Raises KubeError.
+
+    `temporary_replicas` is the result of `read_temporary_replicas`.
+    """
+    current = SpecOverrides(temporary_replicas).apply_to(desired)
     revision = desired.workload_revision
     volumes = VolumeTracker(discovery, desired.volumes, temporary=current.temporary_members)
     live = volumes.read_pods(current.members)
@@ -57,7 +65,7 @@ def observe_pods(
     state = Observed(
         formed=formed,
         pods=permanent,
-        surge=surge,
+        temporary_replicas=temporary_replicas,
         resizable=frozenset(resize.resizes),
         growable=frozenset(headroom),
         obstacle=find_obstacle(desired, discovery, permanent) if may_add_copies else "",

@@ -28,7 +28,7 @@ class Observed:
     Attributes:
         formed: Whether the instance has ever been Ready.
         pods: The Pods of the members in the spec, compared with the desired template and volumes.
-        surge: The number of temporary Pods per shard in the published state.
+        temporary_replicas: The number of temporary replicas per shard in the published state.
         resizable: The members whose Pods a resize in place brings up to date.
         growable: The members whose Pods must be replaced, but can get their higher memory limit before that.
         obstacle: Why the shards cannot get an extra copy, or "".
@@ -36,7 +36,7 @@ class Observed:
 
     formed: bool
     pods: Sequence[PodState]
-    surge: int = 0
+    temporary_replicas: int = 0
     resizable: frozenset[Member] = frozenset()
     growable: frozenset[Member] = frozenset()
     obstacle: str = ""
@@ -44,24 +44,27 @@ class Observed:
 
 
 @dataclass(frozen=True)
-class Shape:
-    """How the spec under which a stage runs differs from the desired one. The default is no difference.
+class SpecOverrides:
+    """The values that replace those of the desired spec while a stage runs. The default replaces none.
 
     Attributes:
-        surge: The number of temporary Pods per shard.
+        temporary_replicas: The number of replicas to add to each shard.
         lacks_volumes: Some members have no volume yet, so the instance must not count as persistent.
     """
 
-    surge: int = 0
+    temporary_replicas: int = 0
     lacks_volumes: bool = False
 
-    def of(self, desired: AssignmentInputs) -> AssignmentInputs:
-        """Return the spec with this shape. During a surge, no primary moves only for a better spread."""
+    def apply_to(self, desired: AssignmentInputs) -> AssignmentInputs:
+        """Return the spec that the stage publishes to the agents.
+
+        With temporary replicas, that spec also turns off the spreading of primaries, which might promote one of them.
+        """
         if self.lacks_volumes:
             desired = replace(desired, persistent=False)
-        if not self.surge:
+        if not self.temporary_replicas:
             return desired
-        replicas = desired.replicas + self.surge
+        replicas = desired.replicas + self.temporary_replicas
         return replace(
             desired,
             replicas=replicas,
@@ -79,56 +82,68 @@ class Resize:
 
 
 @dataclass(frozen=True)
-class Surge:
-    """Add the temporary `members`, so that the instance has `shape`."""
+class AddTemporaryReplicas:
+    """Start the Pods of `members`, and add them to the published spec."""
 
-    name: ClassVar[str] = "add extra copies"
-    shape: Shape
+    name: ClassVar[str] = "add temporary replicas"
+    overrides: SpecOverrides
     members: tuple[Member, ...]
 
 
 @dataclass(frozen=True)
-class Replace:
-    """Replace the outdated `pods` in a rolling update, and wait until every member is in sync. No slot migrates."""
+class RollingUpdate:
+    """Replace the outdated Pods, and wait until every member is in sync. No slot migrates.
+
+    The stage names no Pods, because `plan_rollout` chooses each one from a new observation.
+    """
 
     name: ClassVar[str] = "replace Pods"
-    shape: Shape
-    pods: tuple[PodState, ...]
+    overrides: SpecOverrides
 
 
 @dataclass(frozen=True)
 class Migrate:
-    """Join the new shards of a cluster, and migrate the slots: a scale-out, a rebalance or the drain of a shard."""
+    """Join the new shards of a cluster, and migrate the slots: a scale-out, a rebalance or the drain of a shard.
+
+    A migration waits until every member runs. If an outdated Pod cannot start, this stage therefore replaces it, under
+    the rules of a rolling update.
+    """
 
     name: ClassVar[str] = "migrate slots"
-    shape: Shape
+    overrides: SpecOverrides
     precedes_rollout: bool = False
 
 
 @dataclass(frozen=True)
-class ScaleIn:
-    """Switch over from the temporary Pods that `shape` lacks, and remove them."""
+class RemoveTemporaryReplicas:
+    """Remove the temporary replicas beyond the number in `overrides`. One that is a primary switches over first."""
 
-    name: ClassVar[str] = "remove extra copies"
-    shape: Shape
+    name: ClassVar[str] = "remove temporary replicas"
+    overrides: SpecOverrides
 
 
 @dataclass(frozen=True)
 class Reconcile:
-    """Publish the desired state, repair whatever differs from it, and place the primaries."""
+    """Publish the desired state, repair whatever differs from it, and place the primaries.
+
+    A repair can require a new Pod or a slot migration that no earlier observation showed. See `Updater.reconcile`.
+    """
 
     name: ClassVar[str] = "reconcile"
 
 
-Stage = Resize | Surge | Replace | Migrate | ScaleIn | Reconcile
+Stage = Resize | AddTemporaryReplicas | RollingUpdate | Migrate | RemoveTemporaryReplicas | Reconcile
 
 
 @dataclass(frozen=True)
 class History:
-    """What the running update has tried, so that it tries nothing forever. A killed update needs none of it.
+    """The record of what the running update has tried, which keeps the planner from repeating a failed attempt.
+
+    It is kept only in memory. An update that resumes a killed one starts without it, and tries everything again.
 
     Attributes:
-        no_room: Why it has given up the optional surge, or "".
+        stages: The stages that have ended.
+        no_room: Why the update has given up the optional extra copies, or "".
     """
 
     stages: tuple[Stage, ...] = ()
@@ -140,8 +155,8 @@ class History:
 
 
 @dataclass(frozen=True)
-class SurgeSize:
-    """The temporary Pods per shard during a rollout. The required ones have the lower ordinals.
+class TemporaryReplicaCount:
+    """The number of temporary replicas per shard during a rollout. The required ones have the lower ordinals.
 
     Attributes:
         required: The update fails without them.
@@ -161,17 +176,19 @@ class SurgeSize:
 
 @dataclass(frozen=True)
 class UpdatePlan:
-    """The remaining stages of an update, of which the last is always `Reconcile`, and the peak of its surge."""
+    """The remaining work of an update.
+
+    Attributes:
+        stages: The stages in order. The last is always `Reconcile`.
+        temporary_replicas: How many each shard has during the rollout.
+        replaced: The Pods that the rollout is expected to replace, for the checks and the preview.
+    """
 
     stages: tuple[Stage, ...] = (Reconcile(),)
-    surge: SurgeSize = SurgeSize()
+    temporary_replicas: TemporaryReplicaCount = TemporaryReplicaCount()
+    replaced: tuple[PodState, ...] = ()
 
     @property
     def only_reconciles(self) -> bool:
         """Whether the Pods and the slots stay as they are."""
         return len(self.stages) == 1
-
-    @property
-    def replaced(self) -> list[PodState]:
-        """The Pods that the update replaces."""
-        return [pod for stage in self.stages if isinstance(stage, Replace) for pod in stage.pods]

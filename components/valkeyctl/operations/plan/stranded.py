@@ -1,7 +1,8 @@
-"""Stranded Pods: those on a lost Kubernetes node, which stay for as long as its Node object does (ADR 17).
+"""The choice of stranded Pods to delete by force (ADR 17). Pure.
 
-Only a forced deletion lets a StatefulSet replace such a Pod. Its process may still run, so a Pod qualifies only if it
-has no volume, does not respond, and others have taken its place.
+A Pod on a lost Kubernetes node is stranded: it stays for as long as the Node object does, and only a forced deletion
+lets its StatefulSet replace it. Its process may still run, so the deletion is safe only if the Pod has no volume, does
+not respond, and the instance works without it.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ from valkeyctl.operations.inputs.session import dialer_of, kube_client, read_pub
 from valkeyctl.operations.observe.instance import observe_pods
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT
 from valkeyctl.operations.observe.release import release_after_update
-from valkeyctl.operations.observe.surge import read_surge
+from valkeyctl.operations.observe.temporary_replicas import read_temporary_replicas
 from valkeyctl.operations.steps.auth.secret_distribution import describe_drift
 from valkeyctl.operations.steps.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.steps.pods.prefetch import observation_reads
@@ -134,12 +134,12 @@ def _is_published(desired: AssignmentInputs, api: Api, *, formed: bool) -> bool:
 
 
 def _compare_running(topology: Topology, status: InstanceStatus | None, query: DriftQuery) -> Observation:
-    """Compare an instance that is not paused. Pulumi does not notice temporary Pods (ADR 32)."""
+    """Compare an instance that is not paused. Pulumi does not notice temporary replicas (ADR 32)."""
     desired = topology.desired
     api = kube_client(desired.ref)
     discovery = MemberDiscovery(api, desired.namespace, desired.instance, desired.port)
-    surge = read_surge(api, desired.ref, desired.replicas, status)
-    pods = observe_pods(desired, discovery, query.pending, surge=surge, formed=query.formed)
+    temporary_replicas = read_temporary_replicas(api, desired.ref, desired.replicas, status)
+    pods = observe_pods(desired, discovery, query.pending, temporary_replicas=temporary_replicas, formed=query.formed)
     observation = topology.compare(status, query, pods)
     if not observation.plan.replaced and query.pending.has_unknown_template(discovery):
         observation = replace(observation, up_to_date=False, rollout=(*observation.rollout, UNKNOWN_ROLLOUT))

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member, join_names, one_line
 from valkeyctl.kube.labels import FAILOVER, REPLICA
-from valkeyctl.operations.check import lost, pod_templates, prefetch, storage, surge, volumes
+from valkeyctl.operations.check import lost, pod_templates, prefetch, storage, temporary_replicas, volumes
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.session import reading_once
 from valkeyctl.operations.steps.pause import describe_pause
@@ -51,7 +51,7 @@ def preview(change: Change) -> bool:
 def _has_trial(change: Change) -> bool:
     """Return whether the room for temporary replicas must be tried out. The assignment previews them."""
     with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
-        return bool(surge.temporary_replicas(change))
+        return bool(temporary_replicas.first_replicas(change))
     return False
 
 

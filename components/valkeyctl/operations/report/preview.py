@@ -23,7 +23,15 @@ from valkeyctl.operations.inputs.props import (
     parse_inputs,
 )
 from valkeyctl.operations.inputs.session import kube_client
-from valkeyctl.operations.plan.model import Migrate, Reconcile, Replace, Resize, ScaleIn, Surge, UpdatePlan
+from valkeyctl.operations.plan.model import (
+    AddTemporaryReplicas,
+    Migrate,
+    Reconcile,
+    RemoveTemporaryReplicas,
+    Resize,
+    RollingUpdate,
+    UpdatePlan,
+)
 from valkeyctl.operations.report.change import SpecChange
 from valkeyctl.operations.report.lines import (
     describe_access_changes,
@@ -36,7 +44,7 @@ from valkeyctl.operations.report.state import find_status, is_ready
 from valkeyctl.operations.steps.bootstrap.preview import preview_bootstrap
 from valkeyctl.operations.steps.memory.stall import preview_stall
 from valkeyctl.operations.steps.pods.agents import AgentChecks, check_agents
-from valkeyctl.operations.steps.rollout.surge import SINGLE_COPY_RISK, describe_surge
+from valkeyctl.operations.steps.rollout.temporary_replicas import SINGLE_COPY_RISK, describe_temporary_replicas
 from valkeyctl.operations.steps.updater import MigrationEstimate, Observation
 from valkeyctl.operations.topology.source.preview import preview_source
 
@@ -152,31 +160,37 @@ def _describe_stages(change: SpecChange, observed: Observation) -> Iterator[str]
     plan = observed.plan
     is_required = change.new.extra_copy is ExtraCopyMode.REQUIRED
     yield from observed.resize
-    if plan.surge.obstacle and is_required:
-        yield f"stop before the rollout, because `rollout.extraCopy` is Required: {plan.surge.obstacle}"
-    elif plan.surge.obstacle:
-        yield f"roll out without an extra copy ({plan.surge.obstacle}): {SINGLE_COPY_RISK}"
-    details = {Migrate: (_describe_migration(change, observed.migration),), Replace: observed.rollout}
+    if plan.temporary_replicas.obstacle and is_required:
+        yield f"stop before the rollout, because `rollout.extraCopy` is Required: {plan.temporary_replicas.obstacle}"
+    elif plan.temporary_replicas.obstacle:
+        yield f"roll out without an extra copy ({plan.temporary_replicas.obstacle}): {SINGLE_COPY_RISK}"
+    details = {Migrate: (_describe_migration(change, observed.migration),), RollingUpdate: observed.rollout}
     for stage in plan.stages:
         match stage:
             case Resize():
                 pass  # Its lines also name the Pods that cannot be resized, so they appear without it too.
-            case Surge():
-                yield from _describe_surge(stage, last_required=change.new.replicas + plan.surge.required)
-            case Migrate() | Replace():
+            case AddTemporaryReplicas():
+                yield from _describe_temporary_replicas(
+                    stage, last_required=change.new.replicas + plan.temporary_replicas.required
+                )
+            case Migrate() | RollingUpdate():
                 yield from details.pop(type(stage))
-            case ScaleIn():
-                yield "remove the optional extra copies" if stage.shape.surge else "remove the extra copies"
+            case RemoveTemporaryReplicas():
+                yield (
+                    "remove the optional extra copies"
+                    if stage.overrides.temporary_replicas
+                    else "remove the temporary replicas"
+                )
             case Reconcile():
                 # Switchovers without a rollout, and slots whose servers did not respond.
                 yield from chain.from_iterable(details.values())
 
 
-def _describe_surge(stage: Surge, *, last_required: int) -> Iterator[str]:
+def _describe_temporary_replicas(stage: AddTemporaryReplicas, *, last_required: int) -> Iterator[str]:
     for ordinal in sorted({member.ordinal for member in stage.members}):
         members = [member for member in stage.members if member.ordinal == ordinal]
         condition = "" if ordinal <= last_required else ", if there is room"
-        yield f"add {describe_surge(members)} for the rollout (full sync){condition}"
+        yield f"add {describe_temporary_replicas(members)} for the rollout (full sync){condition}"
 
 
 def _describe_migration(change: SpecChange, migration: MigrationEstimate) -> str:

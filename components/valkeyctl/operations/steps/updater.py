@@ -25,7 +25,7 @@ from valkeyctl.operations.inputs.props import AssignmentInputs, Props
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, Session, SpecT
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.pending import PendingWrites
-from valkeyctl.operations.plan.model import PendingMigration, Shape, UpdatePlan
+from valkeyctl.operations.plan.model import PendingMigration, SpecOverrides, UpdatePlan
 from valkeyctl.operations.plan.rollout_model import Pods
 from valkeyctl.operations.steps.pods.egress import EgressWatch
 from valkeyctl.operations.steps.pods.watch import PodWatch
@@ -189,7 +189,7 @@ class UpdateContext(PulumiOperation):
 
 @dataclass(frozen=True)
 class UpdateResult:
-    """The final state of a successful update. `summary` is its shape, such as `4 shards, 8 nodes`."""
+    """The final state of a successful update. `summary` is its size, such as `4 shards, 8 nodes`."""
 
     health: Health
     summary: str
@@ -290,9 +290,9 @@ class Topology(ABC):
 
     desired: AssignmentInputs
 
-    def with_shape(self, shape: Shape) -> Self:
+    def with_overrides(self, overrides: SpecOverrides) -> Self:
         """Return the topology with the spec under which a stage runs."""
-        return replace(self, desired=shape.of(self.desired))
+        return replace(self, desired=overrides.apply_to(self.desired))
 
     @abstractmethod
     def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:

@@ -50,7 +50,7 @@ from valkeyctl.operations.inputs.props import Props, endpoint_outputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.limits import read_limits, settings_by_shard
-from valkeyctl.operations.plan.model import PendingMigration, Shape
+from valkeyctl.operations.plan.model import PendingMigration, SpecOverrides
 from valkeyctl.operations.plan.rollout import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.plan.rollout_model import (
     ObservedCluster,
@@ -121,7 +121,7 @@ class ClusterTopology(Topology):
 
     def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
         """Compare the cluster with the desired state, and estimate the slot migration."""
-        current = self.with_shape(Shape(pods.state.surge))
+        current = self.with_overrides(SpecOverrides(pods.state.temporary_replicas))
         session = current.connect(kube_client(self.desired.ref), formed=query.formed)
         endpoints = session.discovery()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
@@ -131,7 +131,9 @@ class ClusterTopology(Topology):
         spec = session.spec
         if not outdated:  # Otherwise the primaries move in the rollout, whose preview covers their placement.
             spec = with_placed_primaries(session, view, pods.live, is_update=query.spec_changed)
-        parallel_shards = self.with_shape(Shape(update.surge.total)).rollout_options(status).parallel_shards
+        parallel_shards = (
+            self.with_overrides(SpecOverrides(update.temporary_replicas.total)).rollout_options(status).parallel_shards
+        )
         planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
         drained: list[Object] = []
         if isinstance(planned, Done) and spec.leaving:
@@ -156,7 +158,7 @@ class ClusterTopology(Topology):
                 ObservedCluster(spec, view, current.desired.extra_members),
                 pods.after_resize,
                 replace(self.rollout_options(status), parallel_shards=parallel_shards),
-                adds_replica=update.surge.total > 0,
+                adds_replica=update.temporary_replicas.total > 0,
             ),
             data_loss=data_loss,
             promotion=describe_forced_steps(spec, view, shown, is_loss_shown=data_loss is not None),

@@ -48,7 +48,7 @@ from valkeyctl.operations.inputs.props import AssignmentInputs, Props, Switchove
 from valkeyctl.operations.inputs.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.live_instance import recorded_sentinels
-from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.plan.rollout import preview_rollout, restart_warning
 from valkeyctl.operations.plan.rollout_model import (
     ObservedGroup,
@@ -104,7 +104,7 @@ class ReplicationTopology(Topology):
 
     def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
         """Compare the servers, the Sentinels and the EndpointSlices with the desired state."""
-        current = self.with_shape(Shape(pods.state.surge))
+        current = self.with_overrides(SpecOverrides(pods.state.temporary_replicas))
         session = connect_group(current.desired, kube_client(self.desired.ref), status, formed=query.formed)
         sentinels = None
         with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
@@ -113,7 +113,9 @@ class ReplicationTopology(Topology):
         update = plan_update(self.desired, pods.state)
         final_spec = replace(observed.spec, primary=current.final_primary(observed, status))
         group = ObservedGroup(final_spec, observed.view, current.desired.extra_members)
-        rollout = preview_rollout(group, pods.after_resize, RolloutOptions(), adds_replica=update.surge.total > 0)
+        rollout = preview_rollout(
+            group, pods.after_resize, RolloutOptions(), adds_replica=update.temporary_replicas.total > 0
+        )
         todo = (
             *lines_of(observed.plan),
             *lines_of(observed.sentinel_plan),

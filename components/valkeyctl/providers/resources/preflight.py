@@ -22,7 +22,7 @@ from valkeyctl.providers.resources.base import Connection, ProviderReference, Re
 
 T = TypeVar("T")
 #: The results of `check` that the Kubernetes objects depend on.
-OBSERVED_KEYS = ("mutations", "restricted_endpoints", "has_extra_copy")
+OBSERVED_KEYS = ("mutations", "restricted_endpoints", "has_leftover_copies")
 #: The inputs that `Preflight` does not receive. No check reads them, and an unknown one would postpone the checks.
 _UNCHECKED_KEYS = (
     "automatic_failover_s",
@@ -102,13 +102,13 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     Attributes:
         larger_claims: The size of each existing PVC that is larger than the spec, by name. See `claim_size`.
         mutations: The values that admission replaces in the Pod templates of the workloads. See `admitted`.
-        has_extra_copy: True if an unfinished rollout has left extra copies. See `shard_size`.
+        has_leftover_copies: True if an unfinished rollout has left extra copies. See `shard_size`.
         restricted_endpoints: True if the agents need OpenShift's permission to write their EndpointSlices.
     """
 
     larger_claims: pulumi.Output[Mapping[str, str] | None]
     mutations: pulumi.Output[Mapping[str, Any] | None]
-    has_extra_copy: pulumi.Output[bool | None]
+    has_leftover_copies: pulumi.Output[bool | None]
     restricted_endpoints: pulumi.Output[bool | None]
 
     def __init__(
@@ -162,7 +162,9 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
 
     def shard_size(self, size: int) -> pulumi.Output[int]:
         """Return the number of Pods of a shard with `size` members, so that Pulumi removes no extra copy (ADR 32)."""
-        return _detached(self.has_extra_copy).apply(lambda has_one: max(size, 1 + EXTRA_ORDINAL) if has_one else size)
+        return _detached(self.has_leftover_copies).apply(
+            lambda has_one: max(size, 1 + EXTRA_ORDINAL) if has_one else size
+        )
 
     def admitted(self, workload: str, template: pulumi.Input[T]) -> pulumi.Output[T]:
         """Return a template with the values that admission would store, so that Pulumi reports no drift for them.

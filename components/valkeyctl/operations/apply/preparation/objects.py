@@ -46,8 +46,8 @@ def retain_deleted_volumes(change: Change) -> None:
 def update_added_metadata(change: Change) -> None:
     """Apply changed `labels` and `annotations` to the existing objects. Idempotent.
 
-    This precedes all other writes, which a new admission policy may reject until then. That includes Pulumi's objects,
-    because its provider patches their field managers before it applies a change.
+    A new admission policy may reject every write to an object that lacks a required label, so this write comes first.
+    It also covers Pulumi's own objects, because Pulumi patches their field managers before it applies the new labels.
     """
     old = change.old
     new = change.new
@@ -57,7 +57,10 @@ def update_added_metadata(change: Change) -> None:
 
 
 def release_field_managers(change: Change) -> None:
-    """Release the fields that Pulumi's field managers from a lost state still own, so that Pulumi can write them."""
+    """Let Pulumi write objects that exist but are not in its state. Idempotent.
+
+    Their fields still belong to the field managers of the earlier state, which would cause server-side apply conflicts.
+    """
     new = change.new
     if not change.is_in_state:
         release_fields(new.retrying_api, new.namespace, change.found)
@@ -107,7 +110,10 @@ def resize_claims(change: Change) -> None:
 
 
 def mark_outdated(change: Change) -> None:
-    """Mark the outdated PVCs with the new storage, and unmark the others, as after a revert. Idempotent."""
+    """Annotate each PVC that the rollout must replace. Idempotent.
+
+    The other PVCs lose the annotation, which they have if an earlier change was reverted.
+    """
     api = change.new.retrying_api
     for plan in plan_volumes(change):
         for claim in plan.claims:

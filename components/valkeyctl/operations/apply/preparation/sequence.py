@@ -36,7 +36,8 @@ def prepare_creation(change: Change) -> None:
 def prepare_update(change: Change) -> None:
     """Prepare an instance for new workloads. Idempotent. Raises the ValkeyctlError of the first step that fails.
 
-    Switchovers and a pause cannot wait: Pulumi updates the workloads next, and they stop Pods regardless of role.
+    A scale-in or a pause must be prepared here. Pulumi scales the workloads down next, and their controller stops Pods
+    regardless of which one is the primary.
     """
     objects.retain_deleted_volumes(change)
     objects.wait_for_terminating(change)
@@ -50,7 +51,8 @@ def prepare_update(change: Change) -> None:
     if change.new.has_servers:
         objects.ensure_shared_objects(change)
         prepare_scale_in(change)
-    # After the steps that can take long, because only a saved update lets a revert remove the marks.
+    # Mark the PVCs after the slow steps. If the update is killed before Pulumi has saved this resource, a revert shows
+    # no change, and would leave the marks in place.
     objects.mark_outdated(change)
     objects.resize_claims(change)
     if change.new.has_servers:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from valkeyctl.operations.check.surge import temporary_replicas
+from valkeyctl.operations.check.temporary_replicas import first_replicas
 from valkeyctl.operations.check.volumes import plan_volumes
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.steps.pods.trial import Trial, replica_pod, run_at_once, volume_pod
-from valkeyctl.operations.steps.rollout.surge import IN_PLACE_REMEDY
+from valkeyctl.operations.steps.rollout.temporary_replicas import IN_PLACE_REMEDY
 
 
 def run_trials(change: Change) -> None:
@@ -17,7 +17,7 @@ def run_trials(change: Change) -> None:
     """
     new = change.new
     plans = plan_volumes(change)
-    replicas = temporary_replicas(change)
+    replicas = first_replicas(change)
     volumes = [plan for plan in plans if plan.provisions and not (plan.holds_data and replicas)]
     if not replicas and not volumes:
         return

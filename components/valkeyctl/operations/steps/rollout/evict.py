@@ -30,7 +30,7 @@ from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.pods.repair import label_temporary_pods
 from valkeyctl.operations.steps.pods.watch import PodStartDeadline, has_failing_sidecar
 from valkeyctl.operations.steps.progress import TIMEOUT_REMEDY, ProgressReporter
-from valkeyctl.operations.steps.rollout.surge import RoomWatch
+from valkeyctl.operations.steps.rollout.temporary_replicas import RoomWatch
 from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 
 EVICTION_TIMEOUT_S = 120.0

@@ -1,7 +1,9 @@
-"""The surge of a rollout: the temporary Pods that each shard gets beyond its spec, as with `maxSurge` (ADR 32).
+"""The number of temporary replicas that each shard gets for a rollout, beyond its spec (ADR 32). Pure.
 
-A shard without replicas requires one, which serves while its only Pod is replaced. A shard whose data is only in memory
-grows to three members, so that two have the data at all times. `rollout.extraCopy` says whether the third is required.
+A shard without replicas requires one, which serves while its only Pod is replaced.
+
+A shard whose data is only in memory grows to three members, so that two have the data at all times. That third member
+is the extra copy. `rollout.extraCopy` decides whether it is required.
 """
 
 from __future__ import annotations
@@ -12,35 +14,41 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
-from valkeyctl.operations.plan.model import History, Observed, Replace, Shape, SurgeSize
+from valkeyctl.operations.plan.model import History, Observed, RollingUpdate, SpecOverrides, TemporaryReplicaCount
 
 
-def plan_surge(desired: AssignmentInputs, observed: Observed, history: History) -> SurgeSize:
-    """Return the temporary Pods that each shard needs until the last `ScaleIn`."""
-    is_rolled_out = history.has_run(Replace)
+def plan_temporary_replicas(desired: AssignmentInputs, observed: Observed, history: History) -> TemporaryReplicaCount:
+    """Return how many temporary replicas each shard needs for the rest of the rollout."""
+    is_rolled_out = history.has_run(RollingUpdate)
     may_start = observed.formed and not is_rolled_out
-    # Until every member is Ready again, a temporary Pod may have the only good copy.
+    # Until every member is Ready again, a temporary replica may have the only good copy.
     must_keep = is_rolled_out or not all(map(_is_settled, observed.pods))
 
-    needs_replica = must_keep if observed.surge else may_start and any(map(_needs_successor, observed.pods))
+    needs_replica = (
+        must_keep if observed.temporary_replicas else may_start and any(map(_needs_successor, observed.pods))
+    )
     required = 1 if desired.may_add_replica and needs_replica else 0
 
-    if Shape(observed.surge).of(desired).has_extra_copy:
+    if SpecOverrides(observed.temporary_replicas).apply_to(desired).has_extra_copy:
         wants_extra_copy = must_keep and desired.extra_copy is not ExtraCopyMode.DISABLED
         obstacle = history.no_room
     else:
         wants_extra_copy = may_start and needs_extra_copy(desired, observed.pods)
         obstacle = history.no_room or observed.obstacle
     if not wants_extra_copy:
-        return SurgeSize(required)
+        return TemporaryReplicaCount(required)
     total = EXTRA_ORDINAL - desired.replicas
     if desired.extra_copy is ExtraCopyMode.REQUIRED:
-        return SurgeSize(total, obstacle=obstacle)
-    return SurgeSize(required, 0 if obstacle else total - required, obstacle)
+        return TemporaryReplicaCount(total, obstacle=obstacle)
+    return TemporaryReplicaCount(required, 0 if obstacle else total - required, obstacle)
 
 
 def needs_extra_copy(desired: AssignmentInputs, pods: Collection[PodState]) -> bool:
-    """Return whether a rollout of `pods` would leave data in one process's memory, and the spec objects."""
+    """Return whether a rollout of `pods` needs an extra copy.
+
+    It does if a shard's data would otherwise be in the memory of a single server, unless `rollout.extraCopy` is
+    `Disabled`.
+    """
     has_one_replica = desired.replicas == 1 or (desired.replicas == 0 and desired.may_add_replica)
     is_on_volumes = desired.persistent and not lacks_volumes(pods)
     is_only_in_memory = not is_on_volumes and desired.source is None
@@ -54,8 +62,12 @@ def lacks_volumes(pods: Collection[PodState]) -> bool:
 
 
 def added_members(desired: AssignmentInputs, before: int, after: int) -> tuple[Member, ...]:
-    """Return the members that join when the surge grows from `before` to `after` Pods per shard."""
-    return tuple(member for member in Shape(after).of(desired).members if member.ordinal > desired.replicas + before)
+    """Return the members that join when the temporary replicas per shard grow from `before` to `after`."""
+    return tuple(
+        member
+        for member in SpecOverrides(after).apply_to(desired).members
+        if member.ordinal > desired.replicas + before
+    )
 
 
 def _stops_a_server(pod: PodState) -> bool:

@@ -1,4 +1,7 @@
-"""The surge that an unfinished update has left, and the obstacles to a new one. Functions raise KubeError."""
+"""The temporary replicas that an unfinished update has left, and the obstacles to extra copies.
+
+Functions raise KubeError.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +25,14 @@ from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef
 from valkeyctl.operations.inputs.session import read_published_state
 from valkeyctl.operations.observe.quota import find_rollout_shortfall
-from valkeyctl.operations.plan.model import Shape
+from valkeyctl.operations.plan.model import SpecOverrides
 
 
-def read_surge(api: Api, ref: InstanceRef, replicas: int, status: InstanceStatus | None) -> int:
-    """Return the temporary Pods per shard that an update has added, and that a spec with `replicas` does not adopt."""
+def read_temporary_replicas(api: Api, ref: InstanceRef, replicas: int, status: InstanceStatus | None) -> int:
+    """Return how many temporary replicas each shard still has from an earlier update.
+
+    If the spec has raised `replicas` since, the members that have become permanent do not count.
+    """
     if replicas >= EXTRA_ORDINAL:
         return 0
     # Agents can write the status, so it counts only if the published state is lost.
@@ -36,7 +42,7 @@ def read_surge(api: Api, ref: InstanceRef, replicas: int, status: InstanceStatus
     return min(state.replicas, EXTRA_ORDINAL) - replicas
 
 
-def has_extra_copy(api: Api, ref: InstanceRef) -> bool:
+def has_leftover_copies(api: Api, ref: InstanceRef) -> bool:
     """Return whether an update has added extra copies, and none has removed them."""
     published = read_published_state(api, ref)
     return published is not None and published.has_extra_copy
@@ -46,9 +52,9 @@ def find_obstacle(desired: AssignmentInputs, discovery: MemberDiscovery, pods: C
     """Return why the instance cannot have extra copies, or "". Only the scheduler knows the nodes' room."""
     api = discovery.api
     if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in pods):
-        return "`workloadType: Deployment` has no temporary Pods"
+        return "`workloadType: Deployment` has no temporary replicas"
     if desired.access is not None and str(Member(0, 0)) in desired.access.services:
-        return "outside clients could not reach a temporary Pod"
+        return "outside clients could not reach a temporary replica"
     names = [pod_name(desired.instance, Member(shard, EXTRA_ORDINAL)) for shard in range(desired.shards)]
     if any(pod.has_claim or pod.volume_change for pod in pods):
         claims = read_claims(api, desired.namespace)
@@ -58,7 +64,7 @@ def find_obstacle(desired: AssignmentInputs, discovery: MemberDiscovery, pods: C
 
 
 def certificate_obstacle(desired: AssignmentInputs, api: Api, names: Collection[str]) -> str:
-    """Return why the temporary Pods with these names could not use the instance's certificate, or "". Read-only."""
+    """Return why the temporary replicas with these names could not use the instance's certificate, or "". Read-only."""
     if secret := (desired.credentials or {}).get("tls"):
         hosts = [pod_host(desired.instance, desired.namespace, name, desired.cluster_domain) for name in names]
         with suppress(SecretMissingError):  # The update that is being previewed may create it.
@@ -69,6 +75,6 @@ def certificate_obstacle(desired: AssignmentInputs, api: Api, names: Collection[
 
 def _quota_obstacle(desired: AssignmentInputs, discovery: MemberDiscovery) -> str:
     """Return why a quota has no room for three new Pods per shard, or "". The third would take a member's room."""
-    peak = Shape(EXTRA_ORDINAL - desired.replicas).of(desired)
+    peak = SpecOverrides(EXTRA_ORDINAL - desired.replicas).apply_to(desired)
     shortfall = find_rollout_shortfall(peak, discovery, peak.members)
     return f"ResourceQuota {shortfall.quota} has no room: {shortfall.cause}" if shortfall else ""

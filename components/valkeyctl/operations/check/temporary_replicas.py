@@ -1,4 +1,7 @@
-"""The plan of the update as `Preflight` foresees it, and the checks of its surge. Read-only; raises KubeError."""
+"""The plan of the update as `Preflight` foresees it, and the checks of its temporary replicas.
+
+Functions are read-only, and raise KubeError.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,10 @@ from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.props import ExtraCopyMode
 from valkeyctl.operations.observe.instance import observe_pods
 from valkeyctl.operations.observe.pending import PendingWrites
-from valkeyctl.operations.observe.surge import read_surge
-from valkeyctl.operations.plan.model import Surge, UpdatePlan
+from valkeyctl.operations.observe.temporary_replicas import read_temporary_replicas
+from valkeyctl.operations.plan.model import AddTemporaryReplicas, UpdatePlan
 from valkeyctl.operations.plan.update import plan_update
-from valkeyctl.operations.steps.rollout.surge import NoRoomError, refuse_retained_claims
+from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError, refuse_retained_claims
 
 
 @cache
@@ -28,34 +31,40 @@ def foreseen_plan(change: Change) -> UpdatePlan:
         new,
         new.discovery,
         PendingWrites(new.workload_revision, claims=replaced_claims(change)),
-        surge=read_surge(new.api, new, new.replicas, status),
+        temporary_replicas=read_temporary_replicas(new.api, new, new.replicas, status),
         formed=status is not None and status.formed,
     )
     return plan_update(new, pods.state)
 
 
-def required_surge(change: Change) -> int:
-    """Return the temporary Pods per shard without which the update fails. Sends no request if the spec allows none."""
+def required_temporary_replicas(change: Change) -> int:
+    """Return how many temporary replicas each shard must have. Sends no request if the spec allows none."""
     new = change.as_pause
     may_require = new.may_add_replica or new.extra_copy is ExtraCopyMode.REQUIRED
-    return foreseen_plan(change).surge.required if may_require and not new.paused else 0
+    return foreseen_plan(change).temporary_replicas.required if may_require and not new.paused else 0
 
 
-def temporary_replicas(change: Change) -> list[Member]:
+def first_replicas(change: Change) -> list[Member]:
     """Return the members that the update will add to shards without a replica."""
-    stages = foreseen_plan(change).stages if required_surge(change) else ()
-    return [member for stage in stages if isinstance(stage, Surge) for member in stage.members if member.ordinal == 1]
+    stages = foreseen_plan(change).stages if required_temporary_replicas(change) else ()
+    return [
+        member
+        for stage in stages
+        if isinstance(stage, AddTemporaryReplicas)
+        for member in stage.members
+        if member.ordinal == 1
+    ]
 
 
-def check_required_surge(change: Change) -> None:
-    """Raise ChangeRefusedError or NoRoomError if the temporary Pods that the plan requires could not run."""
+def check_obstacles(change: Change) -> None:
+    """Raise ChangeRefusedError or NoRoomError if the temporary replicas that the plan requires could not run."""
     old = change.old
     new = change.new
-    if not required_surge(change):
+    if not required_temporary_replicas(change):
         return
-    if new.extra_copy is ExtraCopyMode.REQUIRED and (obstacle := foreseen_plan(change).surge.obstacle):
+    if new.extra_copy is ExtraCopyMode.REQUIRED and (obstacle := foreseen_plan(change).temporary_replicas.obstacle):
         raise NoRoomError.because(obstacle)
-    if not (members := temporary_replicas(change)):
+    if not (members := first_replicas(change)):
         return
     claims = read_claims(new.api, new.namespace) if old.storage.size or new.storage.size else {}
     # The PVC of a replica that this update removes is not stale.

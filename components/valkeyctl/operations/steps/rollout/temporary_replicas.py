@@ -1,4 +1,4 @@
-"""The start and the removal of the temporary Pods of a surge, and of their PVCs (ADR 32).
+"""The start and the removal of temporary replicas, and of their PVCs (ADR 32).
 
 An extra copy starts before the desired state names it, so one that cannot start is removed without a trace. Functions
 that send requests raise KubeError.
@@ -71,7 +71,7 @@ def fallback_warning(cause: str) -> str:
     )
 
 
-def describe_surge(members: Sequence[Member]) -> str:
+def describe_temporary_replicas(members: Sequence[Member]) -> str:
     """Return a noun phrase for temporary members with the same ordinal."""
     names = join_names([str(member) for member in members])
     is_extra = members[0].ordinal == EXTRA_ORDINAL
@@ -142,7 +142,7 @@ class ExtraPods:
     deadline: Deadline
     operation: Operation
 
-    def start(self) -> None:
+    def start(self, members: Sequence[Member]) -> None:
         """Start one Pod, and then all others, so that a broken template reaches only one. Idempotent.
 
         Raises NoRoomError, BlockedError if a Pod cannot start, or the errors of the operation. The Pods then remain.
@@ -151,12 +151,11 @@ class ExtraPods:
             create_temporary_claims(self.desired, self.discovery)
         except ApiForbiddenError as error:
             raise NoRoomError.because(error.cause) from error
-        members = self.desired.extra_members
         for batch in filter(None, (members[:1], members[1:])):
             self._scale_up({member.shard for member in batch})
             self._await_start(batch)
         shards = frozenset(member.shard for member in members)
-        self.operation.record_step(CompletedStep(f"added {describe_surge(members)}", shards))
+        self.operation.record_step(CompletedStep(f"added {describe_temporary_replicas(members)}", shards))
 
     def _scale_up(self, shards: Collection[int]) -> None:
         for workload in self.discovery.workloads():
@@ -178,7 +177,7 @@ class ExtraPods:
                 start_deadline.check(pending)
             except BlockedError as error:
                 raise BlockedError(
-                    f"the temporary Pod {pending[0].pod} cannot start, so no Pod was replaced",
+                    f"the extra copy {pending[0].pod} cannot start, so no Pod was replaced",
                     cause=_cause(pending),
                     remedy=f"{error.remedy} Until then, any Pod that is recreated may fail in the same way.",
                 ) from error
@@ -234,7 +233,7 @@ def _claim_metadata(desired: AssignmentInputs, member: Member) -> Object:
 def clean_up_temporary_replicas(desired: AssignmentInputs, discovery: MemberDiscovery, operation: Operation) -> None:
     """Wait briefly until the Pods of the former temporary replicas are gone, and delete their PVCs. Idempotent."""
     api = discovery.api
-    poll = Poll("the temporary Pods to stop", _STOP_TIMEOUT_S, POLL_S, operation)
+    poll = Poll("the temporary replicas to stop", _STOP_TIMEOUT_S, POLL_S, operation)
     poll.until(lambda: not any(is_temporary(pod) and terminating(pod) for pod in discovery.pods()))
     in_use = {claim_name(pod_name(desired.instance, member)) for member in desired.members}
     for claim in read_claims(api, desired.namespace).values():
@@ -243,7 +242,7 @@ def clean_up_temporary_replicas(desired: AssignmentInputs, discovery: MemberDisc
 
 
 def make_room(desired: AssignmentInputs, discovery: MemberDiscovery, operation: Operation) -> None:
-    """Delete the temporary Pods that `desired` lacks, and wait briefly for the members that were rejected. Idempotent.
+    """Delete the temporary replicas that `desired` lacks, and wait briefly for the rejected members. Idempotent.
 
     Scaling down is not enough: the StatefulSet controller removes no Pod while it fails to create another one. The
     primaries must have left those Pods.
@@ -254,7 +253,7 @@ def make_room(desired: AssignmentInputs, discovery: MemberDiscovery, operation: 
         return
     for pod in surplus:
         delete_pod(api, desired.namespace, name_of(pod), uid=pod["metadata"]["uid"])
-    for _ in Poll("the room of the temporary Pods", NO_POD_TIMEOUT_S, SLOW_POLL_S, operation):
+    for _ in Poll("the room of the temporary replicas", NO_POD_TIMEOUT_S, SLOW_POLL_S, operation):
         waiting = {pod.workload for pod in read_pod_states(discovery, desired.members) if is_rejected(pod)}
         if not waiting:
             return
