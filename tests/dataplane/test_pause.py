@@ -18,14 +18,15 @@ from tests.integration.operations.pausing import run_preflight, scale, stored_de
 from tests.integration.providers.cluster_env import REPLICAS, SHARDS, ClusterEnv, running
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
-from valkeyctl.operations.apply import publication, update
+from valkeyctl.operations.apply import pause as paused_update
+from valkeyctl.operations.apply import publication
 from valkeyctl.operations.steps import pause
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 
 #: The functions that write to the servers or to Kubernetes, by module. StatefulSet scaling is counted separately.
 WRITES = {
     pause: ("write_desired_state", "write_status", "set_config", "pause_writes", "unpause_writes"),
-    update: ("write_status",),
+    paused_update: ("write_status",),
     publication: ("write_desired_state",),
 }
 

@@ -24,6 +24,7 @@ from valkeyctl.kube.pods.diagnosis import (
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.records.status import (
+    InstanceStatus,
     read_status,
     record_kubernetes_cluster,
 )
@@ -159,6 +160,12 @@ def publish(desired: AssignmentInputs, api: Api, *, formed: bool, rolled_out: bo
         release = release_after_update(release, paused=desired.paused)
     write_desired_state(api, desired.namespace, replace(desired.published(formed=formed), release=release))
     return release
+
+
+def has_finished(status: InstanceStatus | None) -> bool:
+    """Return whether the status shows that an update has completed, and that no destroy has begun since. Pure."""
+    # An interrupted destroy has deleted the dynamic resource, which may not return to Pulumi's state.
+    return status is not None and status.finished and not status.destroying
 
 
 def record_new_warnings(recorder: EventRecorder, previous: DesiredState | None, spec: DesiredState) -> None:

@@ -9,7 +9,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, FakeJobs, cron_job
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
-from valkeyctl.operations.apply.update import check_first_contents
+from valkeyctl.operations.check.first_contents import check_first_contents
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec
 
