@@ -315,7 +315,7 @@ class SentinelMode(FailoverMode):
                 self._replicate(reported, f"replicating from {reported}: the Sentinels report it as the primary")
             return
         if upstream != NO_PRIMARY:
-            # The Sentinels report this server as the primary, but it was told to replicate another member. A role
+            # The Sentinels report this server as the primary, but it is set to replicate another member. A role
             # change is in progress, so wait for its result.
             return
         decision, with_silent = (start_as(state) for state in self._query_peers(quorum, waited_s))
