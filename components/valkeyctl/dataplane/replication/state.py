@@ -188,7 +188,10 @@ class ReplicationState:
     def copy_of(self, replica: ServerView, primary: ServerView) -> Copy:
         """Return the copy that `replica` has of the data of `primary`, as far as the two servers report it."""
         follows = self.upstream_of.get(replica.member) == primary.member and replica.linked
-        return Copy(has_data=follows, lag_bytes=primary.history.offset - replica.history.offset)
+        # After a partition, both servers report the link as up for a minute. Only the acknowledgments stop.
+        listed = (one for one in primary.replicas if self.view.member_at(one.at) == replica.member)
+        silent_s = min((one.lag_s or 0 for one in listed), default=0)
+        return Copy(has_data=follows, lag_bytes=primary.history.offset - replica.history.offset, silent_s=silent_s)
 
     def in_sync(self, replica: ServerView, primary: ServerView) -> bool:
         """Return whether `replica` replicates `primary` closely enough to be a good copy."""

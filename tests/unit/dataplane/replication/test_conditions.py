@@ -105,3 +105,12 @@ def test_sentinel_conditions_report_their_cause() -> None:
     assert (alone.ready, alone.condition(QUORUM).message) == (False, "sentinel-1: 1 usable")
     disagreeing = report_of(monitoring(view, 1, address=FOREIGN_ADDRESS))
     assert disagreeing.condition(AGREE).message == "sentinel-1 monitors elsewhere:6379, not s0-0"
+
+
+@pytest.mark.parametrize(("silent_s", "phase"), [(1, Phase.READY), (20, Phase.DEGRADED)])
+def test_replica_that_no_longer_acknowledges_is_not_in_sync(silent_s: int, phase: Phase) -> None:
+    """After a partition, both servers report the link as up for another minute."""
+    view = formed().view()
+    first, *others = view.nodes[A].replicas
+    view = change(view, A, replicas=(replace(first, lag_s=silent_s), *others))
+    assert report(SPEC, view).phase is phase
