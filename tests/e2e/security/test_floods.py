@@ -3,7 +3,7 @@
 import time
 from collections.abc import Generator, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from threading import Event
 
@@ -155,8 +155,8 @@ def test_sentinel_port(targets: Targets) -> None:
 def test_sentinels_fail_over_during_a_flood(targets: Targets) -> None:
     orders = targets.orders
     before = targets.failures("orders-sentinel")
-    with targets.repeating(VALKEY_FLOODS["unfinished commands"], targets.sentinels(), direct.SENTINEL.port):
-        fail_over(orders)
+    flood = targets.repeating(VALKEY_FLOODS["unfinished commands"], targets.sentinels(), direct.SENTINEL.port)
+    fail_over(orders, flood)
     assert targets.failures("orders-sentinel") == before
     orders.healed()
 
@@ -165,7 +165,7 @@ def test_sentinels_stay_in_service_without_their_exporters(targets: Targets) -> 
     """A documented limit: a Sentinel Pod has no agent, so nothing bounds the requests to its exporter."""
 
     def exporters_are_down() -> bool:
-        running = [pod for pod in targets.sentinels() if all(c["ready"] for c in pod["status"]["containerStatuses"])]
+        running = [pod for pod in targets.sentinels() if not is_backing_off(pod)]
         if running:
             with suppress(AssertionError):  # A killed exporter refuses the remaining connections.
                 targets.send([http_floods("/metrics")["oversized header"]], running, EXPORTER_PORT)
@@ -180,11 +180,16 @@ def test_sentinels_stay_in_service_without_their_exporters(targets: Targets) -> 
         "endpointslices", targets.orders.namespace, "kubernetes.io/service-name=orders-sentinel"
     )
     assert [endpoint["conditions"]["ready"] for one in slices for endpoint in one["endpoints"]] == [True] * 3
-    fail_over(targets.orders)
+    fail_over(targets.orders, nullcontext())
     assert other_failures() == before
 
 
-def fail_over(group: ReplicationGroup) -> None:
+def is_backing_off(pod: Object) -> bool:
+    """Return whether a container is down after more than one exit. The kubelet delays all restarts but the first."""
+    return any(status["restartCount"] and not status["ready"] for status in pod["status"]["containerStatuses"])
+
+
+def fail_over(group: ReplicationGroup, flood: AbstractContextManager[None]) -> None:
     """Freeze the primary, so that the Sentinels must elect a leader, and assert that all writers resume."""
     primary = group.primary()
     (replica,) = (pod for name, pod in group.pods().items() if name != primary)
@@ -195,9 +200,15 @@ def fail_over(group: ReplicationGroup) -> None:
             return session.execute("ROLE").startswith("master")
         return False
 
+    def is_routed() -> bool:
+        routed = group.kube.get("endpointslices", group.namespace, group.rw) or {}
+        return [one["targetRef"]["name"] for one in routed.get("endpoints") or ()] == [replica["metadata"]["name"]]
+
     try:
-        with GroupPair(group.stack, (group,)).writing(in_flight=IN_FLIGHT, must_recover=True, max_gap_ms=None):
+        # The writers start first, because they use `select`, which needs file descriptors below 1024.
+        with GroupPair(group.stack, (group,)).writing(in_flight=IN_FLIGHT, must_recover=True), flood:
             server.freeze()
             eventually("the replica is promoted", is_promoted, timeout_s=RECOVERY_TIMEOUT_S)
+            eventually("the Service routes to it", is_routed, timeout_s=RECOVERY_TIMEOUT_S)
     finally:
         server.thaw()
