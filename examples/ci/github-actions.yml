@@ -51,11 +51,22 @@ jobs:
           echo "KUBECONFIG=$RUNNER_TEMP/kubeconfig" >> "$GITHUB_ENV"
       - name: preview
         run: >-
+          set -o pipefail;
           pulumi preview --stack "$STACK" --non-interactive
           --policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"
+          2>&1 | tee preview.log
+      # Pulumi prints the effect on the data at the end. The job's summary starts with it.
+      - name: summary
+        if: ${{ !cancelled() && hashFiles('preview.log') != '' }}
+        run: |
+          {
+            echo '```text'
+            sed -En '/^(Policies|Diagnostics|Resources|error):/,$p' preview.log
+            echo '```'
+          } >> "$GITHUB_STEP_SUMMARY"
 
   # After the merge, preview staging and prod with their policy profiles before anything is deployed. Read this job's
-  # output before you approve a deployment.
+  # summary before you approve a deployment.
   preview:
     if: github.event_name == 'push'
     runs-on: ubuntu-latest

@@ -34,8 +34,14 @@ validate:
   environment: {name: $STACK-preview, action: prepare}
   script:
     - >-
+      set -o pipefail;
       pulumi preview --stack "$STACK" --non-interactive
       --policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"
+      2>&1 | tee preview.log
+  # Pulumi prints the effect on the data at the end. The merge request links to a file that starts with it.
+  after_script:
+    - sed -En '/^(Policies|Diagnostics|Resources|error):/,$p' preview.log > summary.txt
+  artifacts: {expose_as: preview, paths: [summary.txt], when: always}
 
 preview-dev:
   extends: .preview

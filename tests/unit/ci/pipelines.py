@@ -8,10 +8,13 @@ import yaml
 CHECKOUT = Path(__file__).parents[3]
 GITHUB = CHECKOUT / "examples" / "ci" / "github-actions.yml"
 GITLAB = CHECKOUT / "examples" / "ci" / "gitlab-ci.yml"
+PREVIEW = (
+    'pulumi preview --stack "$STACK" --non-interactive '
+    '--policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"'
+)
 #: The commands that both examples must run, by job.
 COMMANDS = {
-    "preview": 'pulumi preview --stack "$STACK" --non-interactive '
-    '--policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"',
+    "preview": f"set -o pipefail; {PREVIEW} 2>&1 | tee preview.log",
     "up": 'pulumi up --stack "$STACK" --yes --non-interactive '
     '--policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"',
     "drift": 'pulumi refresh --stack "$STACK" --preview-only --expect-no-changes --non-interactive\n'

@@ -1,5 +1,6 @@
 """The GitHub Actions and GitLab CI examples: schema validity, and the Pulumi commands that they run."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -35,6 +36,18 @@ def test_gitlab_jobs_reference_existing_templates_and_stages() -> None:
 @pytest.mark.parametrize("commands", [github_commands, gitlab_commands])
 def test_both_examples_run_the_same_commands(commands: Any) -> None:
     assert commands() == COMMANDS
+
+
+def test_summaries_start_with_the_effect_on_the_data(tmp_path: Path) -> None:
+    effect = "Diagnostics:\n    to do: migrate 4,096 slots\n\nResources:\n    ~ 1 to update\n"
+    (tmp_path / "preview.log").write_text(f"Previewing update (dev):\n ~  ConfigMap cache refreshing\n{effect}")
+    github = yaml.safe_load(GITHUB.read_text())["jobs"]["preview"]["steps"][-1]["run"]
+    (gitlab,) = yaml.safe_load(GITLAB.read_text())[".preview"]["after_script"]
+    env = {**os.environ, "GITHUB_STEP_SUMMARY": "summary.md"}
+    for script in (github, gitlab):
+        subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=env, check=True, timeout=60)
+    assert (tmp_path / "summary.md").read_text() == f"```text\n{effect}```\n"
+    assert (tmp_path / "summary.txt").read_text() == effect
 
 
 def test_every_environment_has_a_stack_and_a_profile() -> None:

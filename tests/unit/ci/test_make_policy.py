@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.ci.pipelines import CHECKOUT, COMMANDS
+from tests.unit.ci.pipelines import CHECKOUT, PREVIEW
 
 #: A fake `pulumi` that prints the arguments and environment of a preview. Only the stacks in $STACKS exist.
 FAKE_PULUMI = """#!/bin/sh
@@ -81,7 +81,7 @@ def test_runs_ci_preview_command_and_prints_profile(
     arguments = {name: value for name, value in (("STACK", stack), ("PROFILE", profile)) if value}
     result = run(tools, **arguments)
     name = stack or "local"
-    expected = COMMANDS["preview"].replace('"$STACK"', name).replace('"policies/profiles/$STACK.json"', "")
+    expected = PREVIEW.replace('"$STACK"', name).replace('"policies/profiles/$STACK.json"', "")
     assert result["out"].splitlines()[0] == f"{expected.strip()} policies/profiles/{expected_profile}.json"
     assert result["err"] == f"Checking stack {name} against policies/profiles/{expected_profile}.json\n"
     assert result["code"] == "0"
