@@ -1,4 +1,11 @@
-"""The dynamic resources. The only package of `valkeyctl` that imports Pulumi; its import paths are permanent."""
+"""The dynamic resources, through which Pulumi runs the code in `valkeyctl.operations`.
+
+Each resource has two halves. The Pulumi program creates its declaration, which is in `resources/`. Pulumi runs its
+provider, which is in a module of this folder, in a separate process. Start with `base.py`, `preflight.py` and
+`assignment.py`.
+
+No other package of `valkeyctl` imports Pulumi. Pulumi's state names each provider class, so none may move.
+"""
 
 from valkeyctl.providers.resources.base import Connection
 from valkeyctl.providers.resources.objects import Namespace

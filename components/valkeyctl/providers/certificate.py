@@ -16,7 +16,7 @@ class IssuedCertificateProvider(Provider):
     update_keys = ("namespace", "instance", "tls", *CONNECTION_KEYS)
 
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
-        """Validate a certificate that was issued for the same inputs, so that a preview reports a failed renewal."""
+        """Validate the existing certificate if no input has changed, so that a preview reports a failed renewal."""
         if olds and not changed(olds, news, self.update_keys):
             change = Change.of(olds, news, request.engine)
             check_issued_certificate(change)

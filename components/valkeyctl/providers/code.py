@@ -32,7 +32,10 @@ class PodCodeProvider(Provider):
         return dynamic.DiffResult(changes=drifted, replaces=[])
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
-        """Record whether the ConfigMap has drifted. The resource stays in the state, for the sake of older versions."""
+        """Record whether the ConfigMap has drifted.
+
+        The resource stays in the state even if the ConfigMap is gone, because it also owns those of earlier versions.
+        """
         return dynamic.ReadResult(id_, {**props, "drifted": _has_drifted(props, request.engine)})
 
     def on_update(self, olds: Props, news: Props, request: Request) -> Props:

@@ -18,7 +18,10 @@ class DowntimeProvider(Provider):
     """The provider of Downtime. Pulumi pickles it by reference, so its import path must not change."""
 
     def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
-        """Report a change unless the existing Pods are known to need none. `Preflight` previews the downtime."""
+        """Report a change if the Pods must be stopped, or if that cannot be determined.
+
+        Logs nothing, because `Preflight` previews the downtime.
+        """
         if request.in_refresh:
             return dynamic.DiffResult(changes=False)
         with suppress(ValkeyctlError):  # The update reports the error if it persists.
@@ -28,6 +31,6 @@ class DowntimeProvider(Provider):
         return dynamic.DiffResult(changes=True)
 
     def on_update(self, olds: Props, news: Props, request: Request) -> Props:
-        """Stop the Pods if they conflict with the inputs. Resumable. Raises like `stop_and_resume`."""
+        """Stop the Pods if the change requires a downtime. Resumable. Raises like `stop_and_resume`."""
         stop_and_resume(Change.of({}, news, request.engine))
         return news

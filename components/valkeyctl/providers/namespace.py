@@ -45,9 +45,9 @@ class NamespaceProvider(Provider):
         return news
 
     def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
-        """Also warn about the data of each instance that was removed from the stack.
+        """Compare the inputs, and warn about the data of each instance that was removed from the stack.
 
-        This resource does so because a preview calls no provider for a deletion, and Pulumi does not mention data.
+        The instance's own resources cannot warn, because a preview calls no provider for a resource that it deletes.
         """
         result = super().on_diff(olds, news, request)
         for instance, data in () if result.replaces else _removed_instances(news).items():

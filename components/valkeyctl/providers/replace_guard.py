@@ -1,4 +1,8 @@
-"""What a delete needs to know of the same run: the current connections, and the objects that are still declared."""
+"""The records that make a deletion safe: the current connections, and the objects that the program still declares.
+
+Pulumi passes only a resource's stored outputs to `delete`. The providers therefore record these facts during `read`
+and `check`, which come earlier in the same run.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +80,7 @@ def _location(connection: ConnectionKey) -> InstanceRef:
     return instance_ref_of(dict(zip(CONNECTION_KEYS, connection, strict=True)))
 
 
-#: The first of these properties names a resource in its namespace. The order matters: an instance also has a Secret.
+#: The properties that can hold a resource's name. If a resource has several of them, the first one counts.
 _NAME_KEYS = ("instance", "set_name", "family", "secret_name")
 
 
@@ -85,7 +89,7 @@ class ResourceKey:
     """The identity of a resource: the objects that its inputs name, whatever its URN.
 
     Attributes:
-        kind: The name of the provider class, or the kind of what several resources share.
+        kind: The name of the provider class, or the kind of a shared object, such as "instance".
         server: The address of the API server, or "" if it cannot be determined.
         shard: The number of a `ShardGuard`'s shard. None for other resources.
     """
@@ -98,7 +102,7 @@ class ResourceKey:
 
     @classmethod
     def of(cls, kind: str, props: Props) -> ResourceKey:
-        """Return the key of a resource with these inputs or outputs. The state of every release has what it needs."""
+        """Return the key of a resource with these inputs or outputs. Works with the state of every release."""
         connection = connection_key(props)
         server = "" if is_unknown(connection) else _server_of(connection)
         name = next((str(props[key]) for key in _NAME_KEYS if props.get(key)), "")
@@ -116,12 +120,13 @@ class ResourceKey:
 class KnownResources:
     """The resources that this run has refreshed, and those that the program has declared in it.
 
-    Our resources have fixed object names, and a create adopts existing objects. Pulumi can therefore create a resource
-    and then delete its predecessor, which names the same objects: under two URNs when a component moves to another
-    parent, and under one URN with `pulumi up --replace` or `pulumi state taint`. A delete request does not include what
-    the program declares, so the provider process records the `read` and `check` requests that it has served.
+    Our resources have fixed object names, and a create adopts existing objects. If Pulumi creates a resource and then
+    deletes its predecessor, it would therefore delete the objects that are in use. That can happen in two ways:
 
-    A URN only distinguishes those two cases, and is "" if it is unavailable.
+    - A component moves to another parent, so the two resources have different URNs. The move is refused.
+    - With `pulumi up --replace` or `pulumi state taint`, both have the same URN. The deletion is skipped.
+
+    A `ResourceKey` identifies the objects. The URN only distinguishes the two cases, and is "" if it is unavailable.
     """
 
     def __init__(self) -> None:
@@ -184,7 +189,8 @@ class KnownResources:
     def is_replaced_by_itself(self, key: ResourceKey, urn: str) -> bool:
         """Return whether the program declares the same objects under the same URN, so that they must be kept.
 
-        Raises PulumiCompatError or ChangeRefusedError if that is possible, but not certain.
+        Raises PulumiCompatError or ChangeRefusedError if that cannot be determined, because the URN is unavailable
+        or the API server's address has changed.
         """
         # A copy, because other threads may be serving `check` requests.
         for declared, urns in self._declared_as.copy().items():

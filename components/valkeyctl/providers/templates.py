@@ -1,6 +1,7 @@
-"""The way from the workloads' outputs to the preview of the resource that replaces their Pods (ADR 34).
+"""The Pod templates that Pulumi is about to write, from which a preview predicts a rollout (ADR 34).
 
-Pulumi applies transforms after the program has computed a template's revision, so only the outputs show them.
+A user's transform can change a template after the program has computed its revision. Only the workload's outputs show
+that change. The program therefore passes them as an input to the resource that replaces the Pods.
 """
 
 from __future__ import annotations
@@ -13,7 +14,10 @@ from valkeyctl.providers.run import Request
 
 
 def take_templates(news: Props, request: Request) -> Props:
-    """Keep the templates for `diff`, and return the other inputs. In the state, they would change with every write."""
+    """Move the templates from the inputs to `request.run`, where `diff` reads them. Return the other inputs.
+
+    They must stay out of Pulumi's state, because they include the workload's generation, which every write changes.
+    """
     planned: Props = news.get(TEMPLATES_KEY) or {}
     request.run.templates[request.key] = {name: decode(PlannedTemplate, value) for name, value in planned.items()}
     return {key: value for key, value in news.items() if key != TEMPLATES_KEY}

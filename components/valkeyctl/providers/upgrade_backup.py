@@ -29,7 +29,8 @@ class UpgradeBackupProvider(Provider):
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Log the planned backup, or refuse the upgrade if the rest of the update rules out a backup.
 
-        `diff` cannot log it, because it is skipped when the same update adds `backup` and changes the version.
+        One update can both add `backup` and change the version. This resource is then new, and Pulumi calls no `diff`
+        for it. That is why `check` logs the backup.
         """
         if upgrade := _planned_upgrade(news):
             new = parse_inputs(news)

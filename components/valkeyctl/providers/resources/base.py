@@ -19,11 +19,11 @@ T = TypeVar("T")
 
 #: Properties of every dynamic resource that are secret in Pulumi's state. A kubeconfig contains keys and tokens.
 SECRET_OUTPUTS = ["kubeconfig"]
-#: With the value "true", pulumi-kubernetes drops the resources of an unreachable cluster from the state. Its errors
-#: advise that, so the dynamic resources do the same in a destroy.
+#: With the value "true", pulumi-kubernetes drops the resources of an unreachable cluster from the state. Its error
+#: messages recommend this variable, so the dynamic resources honor it too, but only in a destroy.
 DELETE_UNREACHABLE = "PULUMI_K8S_DELETE_UNREACHABLE"
-#: The inputs of a resource, by the field of its record in `operations`. A nested record has the form of `encode`.
-#: Each name is in Pulumi's state, so it is permanent. None selects the field's default.
+#: The inputs of a resource. Each key is a field of a dataclass in `operations.inputs`, and each value has passed
+#: through `encode`. None selects the field's default. The keys are stored in Pulumi's state, so they are permanent.
 ResourceArgs = Mapping[str, Any]
 
 
@@ -57,10 +57,12 @@ def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceO
 
 
 def args_of(record: Callable[P, object]) -> Callable[P, ResourceArgs]:
-    """Return a function with the signature of the dataclass `record` that encodes the given fields as inputs.
+    """Return a function that takes the same arguments as the dataclass `record`, and returns them as resource inputs.
 
-    A type checker thus verifies each name and value. The record itself cannot be built, because a value may be an
-    Output (see `as_field`). Computed fields are omitted, and a name without a field raises KeyError.
+    For example, `args_of(InstanceInputs)(shards=3)` returns `{"shards": 3}`, and a type checker verifies the name and
+    the value. The dataclass itself cannot be used, because a value may be an Output (see `as_field`).
+
+    Computed fields are omitted, and a name without a field raises KeyError.
     """
     by_name = {field.name: field for field in fields(cast("Any", record))}
 
@@ -72,7 +74,7 @@ def args_of(record: Callable[P, object]) -> Callable[P, ResourceArgs]:
 
 
 def as_field(value: pulumi.Input[T]) -> T:
-    """Give an input the type of its result, for use only as an argument of `args_of`."""
+    """Cast an `Input[T]` to `T`, so that a type checker accepts it. Use it only for the arguments of `args_of`."""
     return cast("T", value)
 
 
@@ -87,8 +89,9 @@ class _ClassReference:
 
 
 class ProviderReference(dynamic.ResourceProvider):
-    """A placeholder that unpickles as a provider. This is the deferred import between the two processes (ADR 5).
+    """A placeholder that unpickles as a provider.
 
+    With it, the program names a provider without importing it. Only the provider process imports the class (ADR 5).
     The pickle names only the standard library and the provider's class, so earlier releases can load it too.
     """
 

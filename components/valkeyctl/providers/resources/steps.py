@@ -17,9 +17,10 @@ class IssuedCertificate(InstanceResource, module="valkey", name="IssuedCertifica
 
 
 class BackupDestination(InstanceResource, module="valkey", name="BackupDestination"):
-    """The proof that a Job can use the destination. It depends on the backup CronJob. Deleting it deletes no backup.
+    """A test that a Job can use the backup destination. It depends on the backup CronJob.
 
-    The input `settings` has the parts of the spec that decide whether a Job can. A change to them repeats the test.
+    The input `settings` has the parts of the spec that affect access to the destination. A change to them repeats the
+    test. Deleting the resource deletes no backup.
     """
 
     provider_reference = ProviderReference("destination:BackupDestinationProvider")
@@ -32,7 +33,7 @@ class UpgradeBackup(InstanceResource, module="valkey", name="UpgradeBackup"):
     Deleting the resource deletes no backup.
 
     The input `image` is the desired server image. If its tag has no `version`, every change of it counts as a change of
-    version. The backup may make no progress for `timeout_s` seconds.
+    version. The backup fails if it makes no progress for `timeout_s` seconds.
     """
 
     provider_reference = ProviderReference("upgrade_backup:UpgradeBackupProvider")
@@ -40,7 +41,9 @@ class UpgradeBackup(InstanceResource, module="valkey", name="UpgradeBackup"):
 
 
 class Downtime(InstanceResource, module="valkey", name="Downtime"):
-    """The pause within an update. It exists only with `allowDowntime`, and deleting it does nothing.
+    """The step that stops all Pods for a change that no rolling update can make, such as enabling TLS.
+
+    It exists only with `allowDowntime`, and deleting it does nothing.
 
     It depends on everything that can be written or tested while the old Pods serve, such as the certificate. The
     ConfigMap with the settings and the StatefulSets depend on it. Each Pod has `timeout_s` seconds to stop.
