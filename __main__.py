@@ -5,10 +5,12 @@ import pulumi
 try:
     from valkey_components import ManagedProvider, create_instances
     from valkey_components.settings import create_namespace, load
+    from valkeyctl.providers.pulumi_compat import exit_quietly_when_interrupted
 except ImportError as error:
     fix = "Run `pip install -r requirements.txt && pip install --no-deps -e .` in the active Python environment."
     raise pulumi.RunError(f"this checkout is not installed\n  cause: {error}\n  fix:   {fix}") from None
 
+exit_quietly_when_interrupted()
 settings = load()
 kubernetes = ManagedProvider("kubernetes", settings.connection)
 namespace = create_namespace(settings)
@@ -21,4 +23,5 @@ def options(name: str) -> pulumi.ResourceOptions:
 
 
 for name, instance in create_instances(settings.instances, options).items():
-    pulumi.export(name, instance.summary)
+    # A preview prints a partly unknown map as changed. Through `phase`, the map is either known or left out.
+    pulumi.export(name, instance.phase.apply(lambda _, summary=instance.summary: summary))

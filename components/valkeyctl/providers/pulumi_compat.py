@@ -17,7 +17,8 @@ The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 an
 checked by `Run.start`; those of the program's process are checked on first use, before the first resource that needs
 them is registered. A unit test fails if another module uses any of them.
 
-A refusal precedes every write to an instance, so pyproject.toml accepts any later 3.x SDK (ADR 0005).
+An incompatible SDK is refused before anything is written to an instance. It is therefore safe for pyproject.toml to
+accept any later 3.x SDK (ADR 0005).
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ import inspect
 import math
 import os
 import re
+import signal
 import socket
 import sys
 import threading
@@ -118,6 +120,16 @@ def read_stack_config() -> tuple[dict[str, str], frozenset[str]]:
     return read_values(), frozenset(read_secret_keys())
 
 
+def exit_quietly_when_interrupted() -> None:
+    """Make the program exit at once on SIGINT, with a code that fails the run. Call it from the main thread.
+
+    After an error, the engine interrupts a program that is still registering resources. The SDK would then bury that
+    error under its tracebacks. The providers run in another process, and are not affected (ADR 0005).
+    """
+    # `sys.exit` would run the SDK's cleanup, which calls the engine that has just stopped.
+    signal.signal(signal.SIGINT, lambda _signal, _frame: os._exit(EXIT_ERROR_LOGGED))
+
+
 class OutputState(NamedTuple):
     """The result of an Output. `value` is None if it is not `known`, and `resources` are its dependencies."""
 
@@ -139,7 +151,10 @@ _OUTPUT_METHODS = {
 
 @functools.cache
 def _check_output_class() -> None:
-    """Raise PulumiCompatError if `Output` has changed. An instance would take a missing method for a property."""
+    """Raise PulumiCompatError if `Output` has changed.
+
+    This inspects the class. An Output object returns another Output for any missing attribute, which hides the problem.
+    """
     for name, parameters in _OUTPUT_METHODS.items():
         method = getattr(pulumi.Output, name, None)
         if not callable(method) or list(inspect.signature(method).parameters)[1 : len(parameters) + 1] != parameters:
@@ -192,7 +207,7 @@ class ProviderInputs:
         In a preview the SDK marks an omitted input as unknown, which would make everything derived from it unknown.
         Only an input that really is unknown has the unknown marker as its value, so the value decides here.
 
-        Raises PulumiCompatError if the attribute is missing: taking it for omitted could select the wrong cluster.
+        Raises PulumiCompatError if the attribute is missing. Treating it as omitted could select the wrong cluster.
         """
         attribute: Any = vars(self._provider).get(name)
         if not isinstance(attribute, pulumi.Output):

@@ -10,6 +10,7 @@ from unittest import mock
 
 from tests.package import CHECKOUT, isolated_python_path
 from tests.unit.components.recording import record
+from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PROGRAM = CHECKOUT / "__main__.py"
 #: Pulumi's language host prints a RunError without a traceback.
@@ -26,7 +27,7 @@ def test_program_exports_each_instance_and_creates_its_namespace_first() -> None
     config = {"valkey:instances": json.dumps({"cache": {"architecture": "replica"}})}
 
     def run() -> dict[str, Any]:
-        with mock.patch("pulumi.export") as export:
+        with mock.patch("pulumi.export") as export, mock.patch("signal.signal"):
             runpy.run_path(str(PROGRAM))
         return dict(call.args for call in export.call_args_list)
 
@@ -42,3 +43,11 @@ def test_program_says_how_to_install_the_checkout(tmp_path: Path) -> None:
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
     assert "pip install --no-deps -e ." in result.stderr
     assert "Traceback" not in result.stderr
+
+
+def test_interrupted_program_fails_without_a_traceback() -> None:
+    """With exit code 0, Pulumi would delete the resources that the program has yet to register."""
+    interrupt = "import signal, pulumi; pulumi.runtime.get_config_env = lambda: signal.raise_signal(signal.SIGINT)"
+    command = [sys.executable, "-c", interrupt + HOST, PROGRAM]
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    assert (result.returncode, result.stderr) == (EXIT_ERROR_LOGGED, "")
