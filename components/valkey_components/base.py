@@ -142,7 +142,9 @@ class ValkeyInstance(pulumi.ComponentResource):
         self.namespace = self._servers.inputs.output(lambda: self._servers.args.namespace)
         self.phase = assignment.phase
         self.conditions = assignment.conditions.apply(_unhealthy)
-        self.endpoints = assignment.endpoints.apply(lambda endpoints: endpoints or self._endpoints_from_spec())
+        endpoints = assignment.endpoints.apply(lambda reported: reported or self._endpoints_from_spec())
+        # The ID is unknown until the instance exists, so nothing tries to connect during its first preview.
+        self.endpoints = assignment.id.apply(lambda _: endpoints)
         names = self._servers.inputs.output(lambda: {one.user: one.name for one in self._servers.connection_secrets})
         self.connection_secrets = assignment.id.apply(lambda _: names)
         self.secret_name = self._servers.inputs.output(lambda: self._servers.password.name)

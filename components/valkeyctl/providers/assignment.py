@@ -23,7 +23,9 @@ from pulumi import dynamic
 from valkeyctl.operations.apply.update import update
 from valkeyctl.operations.inputs.props import (
     CONNECTION_KEYS,
+    UNKNOWN,
     changed,
+    endpoint_outputs,
     input_keys,
     instance_ref_of,
     is_unknown,
@@ -51,7 +53,7 @@ class AssignmentProvider(Provider):
     """The lifecycle that both resources share. Pulumi pickles the subclasses by reference to their import path."""
 
     one_per_instance = True
-    #: A change between `replica` and `failover` is only an update.
+    #: `architecture` is not among these, because an instance changes between `replica` and `failover` in place.
     replace_keys = ("namespace", "instance")
     #: Inputs whose change causes a switchover or replaces Pods. A preview queries the servers to list those steps.
     rollout_keys: ClassVar[Sequence[str]]
@@ -103,7 +105,7 @@ class AssignmentProvider(Provider):
         begin_deletion(parse_inputs(props), request.engine, request.urn)
 
     def _has_drifted(self, olds: Props, news: Props, request: Request) -> bool:
-        """Return whether `read` has found a difference from the inputs of the last update, and log the repairs."""
+        """Return whether the refresh has found drift from the last update, and log the steps that would repair it."""
         observed = request.run.refreshed.get(request.key)
         if observed is None or changed(olds, news, input_keys()):
             return True
@@ -146,10 +148,14 @@ class AssignmentProvider(Provider):
     def _observe_before_change(
         self, topology: Topology, change: SpecChange, query: DriftQuery, request: Request
     ) -> Observation | None:
-        """Compare the instance with a changed spec. Return None if the inputs show all steps of the update."""
+        """Query the servers for the steps that a changed spec requires.
+
+        Returns None without a query if the update replaces no Pod, moves no slot and has no drift to repair.
+        """
         if change.new.allow_data_loss or change.keys.intersection(self.rollout_keys):
             observed = read_drift(topology, query)
-            # No server can be queried with a certificate whose Secret the program has yet to create.
+            # The query fails if it needs a certificate that this update has yet to create. The Pods may still be
+            # replaced, so the preview must mention that.
             is_rollout_hidden = observed.problem and "workload_revision" in change.keys and not change.involves_pause
             return replace(observed, rollout=(UNKNOWN_ROLLOUT,)) if is_rollout_hidden else observed
 
@@ -163,7 +169,7 @@ class AssignmentProvider(Provider):
         if observed.problem and may_be_transformed(change.new, query):
             return replace(observed, rollout=(UNKNOWN_ROLLOUT, *(refreshed.rollout if refreshed else ())))
         if observed.problem and refreshed is not None:
-            # A lost Kubernetes node causes that timeout, and the refresh has found the Pods to replace.
+            # The query times out if a Kubernetes node is down. Use the plan from the refresh, which waits longer.
             return replace(observed, plan=refreshed.plan, rollout=refreshed.rollout)
         return observed
 
@@ -181,7 +187,7 @@ class SlotAssignmentProvider(AssignmentProvider):
     )
 
     def topology(self, olds: Props, news: Props) -> Topology:
-        """Return the desired cluster, with what has changed since it was last Ready."""
+        """Return the desired cluster. It records whether this update moves slots or raises `maxmemory`."""
         change = SpecChange.of(olds, news)
         desired = replace(change.new, layout_changed=bool(change.moving), maxmemory_raised=change.raises_maxmemory)
         return ClusterTopology(desired)
@@ -191,10 +197,13 @@ class SlotAssignmentProvider(AssignmentProvider):
         inputs = layout.with_planned_layout(olds, take_templates(news, request))
         preview.warn_of_lost_data(olds, inputs, request.engine)
         preview.log_changed_bootstrap(olds, inputs, request.engine)
-        return inputs
+        return _with_endpoints(inputs)
 
     def on_update(self, olds: Props, news: Props, request: Request) -> Props:
-        """Reconcile the cluster, and keep its planned layout. A cluster that was created paused has none yet."""
+        """Reconcile the cluster, and store its planned layout in the outputs.
+
+        A cluster that was created paused has assigned no slots yet, so no layout is stored for it.
+        """
         inputs = layout.with_final_layout(olds, news, request.engine)
         outputs = super().on_update(olds, inputs, request)
         if is_formed(outputs):
@@ -216,7 +225,20 @@ class PrimaryAssignmentProvider(AssignmentProvider):
         preview.warn_of_lost_data(olds, news, request.engine)
         preview.log_changed_bootstrap(olds, news, request.engine)
         preview.log_source(olds, news, request.engine)
-        return take_templates(news, request)
+        return _with_endpoints(take_templates(news, request))
+
+
+def _with_endpoints(inputs: Props) -> Props:
+    """Add the output `endpoints` to the inputs, because a preview knows only the outputs that are also inputs.
+
+    Otherwise every update of the instance would seem to change the resources that use its address. With external
+    access the output stays unknown, because the update reads those addresses from the Services.
+    """
+    if inputs.get("access"):
+        return inputs
+    if is_unknown(inputs):
+        return {**inputs, "endpoints": UNKNOWN}
+    return {**inputs, **endpoint_outputs(parse_inputs(inputs))}
 
 
 class ShardGuardProvider(Provider):

@@ -1,4 +1,4 @@
-"""Base class of all dynamic providers, and the input that identifies the Kubernetes cluster."""
+"""The base class of all dynamic providers."""
 
 from __future__ import annotations
 
@@ -26,20 +26,28 @@ Props = dict[str, Any]
 class Provider(dynamic.ResourceProvider):
     """Base provider. Subclasses implement the hooks below, which have the semantics of Pulumi's methods.
 
-    Pulumi behavior that shapes it: a provider is pickled by reference to its class, so it has no state and its import
-    path is permanent. `check` receives the old inputs; `diff`, `update` and `delete` receive the old outputs. Numbers
-    arrive as floats. Methods run concurrently. Subclasses see a value that is unknown during a preview as
-    `operations.inputs.props.UNKNOWN`.
+    A subclass must allow for this behavior of Pulumi:
+
+    - The state refers to a provider by its import path. That path is permanent, and a provider object keeps no data.
+    - In `check`, `olds` are the previous inputs. `diff`, `update` and `delete` receive the previous outputs.
+    - Numbers arrive as floats.
+    - Methods run concurrently.
+    - A value that is unknown during a preview arrives as `operations.inputs.props.UNKNOWN`.
     """
 
-    #: Shared by all providers. The SDK unpickles them, so it cannot be an argument. Hooks use `Request.run`.
+    #: The state that all providers share. It is a class attribute, because the SDK creates the providers and passes
+    #: no arguments. Hooks reach it through `Request.run`.
     _run: ClassVar[Run] = Run()
     #: Whether an instance has exactly one such resource. If so, it must not exist under two URNs.
     one_per_instance: bool = False
+    #: Whether the resource has the option `hide_diffs`. Its `diff` must then not defer to the engine, which prints
+    #: every input if all the differences that it finds are hidden.
+    hides_diff: bool = False
     #: The inputs that make up the resource's ID.
     id_keys: tuple[str, ...] = ("namespace", "instance")
-    #: The inputs whose change `on_diff` reports as a replacement, and as an update.
+    #: The inputs whose change replaces the resource.
     replace_keys: tuple[str, ...] = ()
+    #: The inputs whose change updates the resource.
     update_keys: tuple[str, ...] = ()
 
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
@@ -52,13 +60,16 @@ class Provider(dynamic.ResourceProvider):
         return dynamic.DiffResult(changes=bool(replaces or changed(olds, news, self.update_keys)), replaces=replaces)
 
     def on_create(self, props: Props, request: Request) -> dynamic.CreateResult:
-        """Create the resource as an update from nothing, which adopts objects that already exist."""
+        """Call `on_update` without previous outputs. Objects that already exist are adopted."""
         return dynamic.CreateResult(
             "/".join(str(props[key]) for key in self.id_keys), self.on_update({}, props, request)
         )
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
-        """Return the observed state. Must not raise if it is unreachable, because that would make `destroy` fail."""
+        """Return the observed state.
+
+        Must not raise if Kubernetes or Valkey is unreachable. A `destroy` starts with a refresh, and would fail.
+        """
         return dynamic.ReadResult(id_, props)
 
     def on_update(self, olds: Props, news: Props, request: Request) -> Props:
@@ -79,6 +90,8 @@ class Provider(dynamic.ResourceProvider):
         with self._run.request(self._key(news)) as request:
             request.run.connections.record_declared(olds, news)
             request.run.resources.record_declared(request.key, request.urn, has_old_inputs=bool(olds))
+            if not self.hides_diff:
+                request.run.changed_inputs.record(request.urn, olds, news)
             try:
                 if self.one_per_instance and not olds:
                     request.run.resources.refuse_move(request.key, request.urn)
@@ -87,12 +100,13 @@ class Provider(dynamic.ResourceProvider):
                 return dynamic.CheckResult(news, [dynamic.CheckFailure("", error.render())])
 
     def diff(self, _id: str, _olds: Props, _news: Props) -> dynamic.DiffResult:
-        """Call `on_diff`."""
+        """Call `on_diff`. For an update, let the engine list the changed inputs."""
         olds = plain_props(_olds)
         news = plain_props(_news)
         key = self._key(news)
         with self._run.request(key, in_refresh=self._run.resources.is_in_refresh(key)) as request:
-            return self.on_diff(olds, news, request)
+            result = self.on_diff(olds, news, request)
+            return request.run.changed_inputs.defer_to_engine(request.urn, news, result)
 
     def create(self, props: Props) -> dynamic.CreateResult:
         """Call `on_create`."""
@@ -150,7 +164,8 @@ def read_object(id_: str, props: Props, path: str, engine: Engine) -> dynamic.Re
 def _is_abandoned(props: Props, run: Run) -> bool:
     """Return whether this is a destroy with `DELETE_UNREACHABLE`, and the API server is unusable.
 
-    An update never qualifies: after a brief outage, it would delete a shard that its guard has not checked.
+    The variable has no effect in `pulumi up`. There, a brief outage could skip the check of a `ShardGuard`, and Pulumi
+    would then delete a shard that still has data.
     """
     if os.environ.get(DELETE_UNREACHABLE) != "true" or run.resources.has_declarations:
         return False

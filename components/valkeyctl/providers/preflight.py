@@ -56,11 +56,14 @@ class PreflightProvider(Provider):
     """
 
     one_per_instance = True
+    hides_diff = True
 
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Reject unsupported or unsafe changes, as early as the preview, and add what the checks observe.
 
-        Those are inputs rather than only outputs, because Pulumi previews the outputs as equal to the checked inputs.
+        The Kubernetes objects use those observations. They are added to the inputs, because a preview knows only the
+        outputs that are also inputs.
+
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
         change = _change(olds, news, request)
@@ -78,7 +81,8 @@ class PreflightProvider(Provider):
     def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:
         """Report a change if an input changed, or a resize, scale-in, pause or resume is pending. Log the steps.
 
-        A new namespace or instance name is a replacement. An unknown one is not: `check` refuses it if it differs.
+        A new namespace or instance name is a replacement. A name that is unknown in the preview counts as an update.
+        If it turns out to differ, `check` refuses it during `pulumi up`.
         """
         replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
@@ -88,7 +92,7 @@ class PreflightProvider(Provider):
         return dynamic.DiffResult(changes=differs or has_pending_steps, replaces=[])
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
-        """Record whether the instance is lost, and that a resumed rollout has removed its extra copies."""
+        """Record whether the instance is lost (see `is_lost`), and whether its extra copies still exist."""
         outputs = parse_preflight(props)
         if outputs.lost is not None:
             props = {**props, "lost": is_lost(outputs)}
@@ -117,9 +121,10 @@ class PreflightProvider(Provider):
 
 
 def _refuse_duplicate(change: Change, request: Request) -> None:
-    """Raise ChangeRefusedError if another component declares the same instance, connection Secret or Role for copies.
+    """Raise ChangeRefusedError if another component of this program would write the same objects.
 
-    Instances of one name have the same owner annotation, so the ownership check would pass.
+    This covers the instance, its connection Secrets, and the Roles that let it write them to other namespaces. The
+    ownership check cannot detect this, because a stack's instances with the same name have the same owner annotation.
     """
     new = change.new
     if not request.key.server or "namespace" in new.unknown:

@@ -10,18 +10,20 @@ from valkeyctl.kube.pods.volumes import Claim
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.observe.pending import PlannedTemplates
 from valkeyctl.operations.steps.updater import Observation
+from valkeyctl.providers.detailed_diff import ChangedInputs
 from valkeyctl.providers.pulumi_compat import EngineConnection, PulumiEngine, adapt_server, find_request_urn
 from valkeyctl.providers.replace_guard import KnownConnections, KnownResources, ResourceKey
 
 
 class Run:
-    """Everything that one request leaves for a later one. Pulumi starts a provider process for each run.
+    """The data that provider calls pass to later calls within one preview or update.
 
-    These facts are not outputs: they hold for one run only, and a delete receives the outputs of an earlier one.
+    Pulumi starts a new provider process for each run, so the data lasts for exactly one. Outputs could not carry it:
+    they are stored, and a delete receives those of the previous run.
 
     Attributes:
-        has_downtime: Whether `Preflight` has planned a downtime, by `Request.instance_key`. The resources that
-            would preview a rolling update then skip that: none takes place, and they could not connect to the old Pods.
+        has_downtime: Whether `Preflight` has planned a downtime, by `Request.instance_key`. If so, the other resources
+            preview no rolling update. All Pods restart together, and the new settings may not work with the old Pods.
         outdated_claims: The PVCs that `Preflight` will mark for replacement, by the same key.
         templates: The Pod templates that Pulumi will write, by the resource that rolls them out and by workload.
         refreshed: What each assignment's `read` observed, so that its `diff` need not query every server again.
@@ -30,6 +32,7 @@ class Run:
     def __init__(self) -> None:
         self.connections = KnownConnections()
         self.resources = KnownResources()
+        self.changed_inputs = ChangedInputs()
         self.has_downtime: dict[ResourceKey, bool] = {}
         self.outdated_claims: dict[ResourceKey, Sequence[Claim]] = {}
         self.templates: dict[ResourceKey, PlannedTemplates] = {}
@@ -66,5 +69,5 @@ class Request:
     in_refresh: bool = False
 
     def instance_key(self, owner: str) -> ResourceKey:
-        """Return a key that all resources of the instance share. The owner annotation is unique only in a namespace."""
+        """Return a key that all resources of the instance share: its API server, namespace and owner annotation."""
         return ResourceKey("instance", self.key.server, self.key.namespace, owner, None)

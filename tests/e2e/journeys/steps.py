@@ -150,6 +150,19 @@ def assert_agents_have_own_user(deployment: Deployment[Any]) -> None:
         assert (user_of(*place, "agent"), user_of(*place, "server")) == ("2002:2002", "999:999")
 
 
+def preview_one_setting(stack: Stack, instance: str) -> None:
+    """Preview a change of one directive as the guide advises a reviewer to. The stack config stays as it was."""
+    spec = stack.spec(instance)
+    stack.merge(instance, config={**spec["config"], "hz": 30})
+    output = stack.run("preview", "--diff", "--suppress-outputs").output
+    stack.change(instance, spec)
+    assert "to do: apply live: hz '30'" in output, output
+    assert '"20" => "30"' in output, output
+    # Pulumi prints "@ previewing update" while it waits.
+    lines = [line for line in output.splitlines() if not line.startswith("@")]
+    assert len(lines) <= 60, output
+
+
 def change_settings(deployment: Deployment[Any]) -> None:
     """Change one directive, remove another, and add a user. All must be live after `up`, with no restart or error."""
     assert config_values(deployment, "hz") == {"20"}

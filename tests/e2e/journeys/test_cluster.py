@@ -86,6 +86,10 @@ def test_second_up_changes_nothing(deployment: Deployment[Cluster]) -> None:
     assert deployment.stack.up("--expect-no-changes").changes() == {}
 
 
+def test_diff_of_one_setting_fits_on_a_screen(deployment: Deployment[Cluster]) -> None:
+    steps.preview_one_setting(deployment.stack, INSTANCE)
+
+
 def test_settings_change_without_a_restart(deployment: Deployment[Cluster]) -> None:
     steps.change_settings(deployment)
     deployment.assert_nothing_lost()

@@ -18,6 +18,7 @@ from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, render_status
+from valkeyctl.operations.inputs.props import UNKNOWN
 from valkeyctl.operations.steps.teardown import RETAINED_STATE_ANNOTATION
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider
@@ -434,6 +435,15 @@ def test_read_drops_resource_only_on_not_found(fake: FakeApi, provider: type[Pro
 INPUTS: dict[str, Any] = {"shards": 3.0, "replicas": 1.0, "timeout_s": 5.0, "workload_revision": "a"}
 
 
+def test_preview_knows_the_endpoints_unless_they_can_change(fake: FakeApi) -> None:
+    def endpoints(**more: Any) -> Any:
+        return SlotAssignmentProvider().on_check({}, props(fake, **INPUTS) | more, first_request()).get("endpoints")
+
+    assert endpoints()["uri"] == "valkey://sessions.valkey.svc:6379"
+    assert endpoints(cluster_domain=UNKNOWN) == UNKNOWN
+    assert endpoints(access={"type": "LoadBalancer", "services": ["s0-0"]}) is None
+
+
 def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     scaled = describe_layout(planned_layout(3, planned_layout(2)))
     result = {"backup": "latest", "slots": list(scaled.values())}
@@ -453,7 +463,11 @@ def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, mon
     )
     status = render_status(InstanceStatus("Ready", formed=True, layout=scaled))
     fake.put(STATUS, {**owned(OWNER), "data": {key: value for key, value in status.items() if value is not None}})
-    assert provider.on_check(inputs, news, first_request()) == {**news, "layout": scaled}
+    assert provider.on_check(inputs, news, first_request()) == {
+        **news,
+        "layout": scaled,
+        "endpoints": inputs["endpoints"],
+    }
 
 
 def test_slot_assignment_read_reports_unreachable_and_keeps_id(fake: FakeApi) -> None:

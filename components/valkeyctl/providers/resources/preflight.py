@@ -60,7 +60,7 @@ def stored_form(args: ResourceArgs) -> ResourceArgs:
     props["settings"] = _convert(props.get("settings"), operator.itemgetter("live"))
     props["storage"] = _convert(props.pop("volumes"), _stored_storage)
     props["sentinel_storage"] = _convert(props.get("sentinel_storage"), lambda one: _stored_storage(one) or False)
-    # As JSON, because Pulumi passes integers as floats. Not compared in `diff`, because only `check` uses them.
+    # The templates travel as JSON strings, because Pulumi would turn their integers into floats.
     for key in ("pod_templates", "job_templates"):
         props[key] = _convert(props.get(key, ()), lambda templates: json.dumps(templates, sort_keys=True))
     return props
@@ -139,6 +139,8 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "provider_id": provider_id,
             **dict.fromkeys(("larger_claims", *OBSERVED_KEYS)),
         }
+        # The inputs repeat those of the other resources, whose diffs show each change.
+        opts = pulumi.ResourceOptions.merge(opts, pulumi.ResourceOptions(hide_diffs=["*"]))
         super().__init__(ProviderReference("preflight:PreflightProvider"), name, props, with_secret_outputs(opts))
 
     @contextmanager
@@ -161,14 +163,18 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         return pulumi.Output.all(larger, size).apply(lambda sizes: sizes[0] or sizes[1])
 
     def shard_size(self, size: int) -> pulumi.Output[int]:
-        """Return the number of Pods of a shard with `size` members, so that Pulumi removes no extra copy (ADR 32)."""
+        """Return `spec.replicas` for the StatefulSet of a shard with `size` members.
+
+        An interrupted rollout may have left extra copies. They are included, so that Pulumi keeps them (ADR 32).
+        """
         return _detached(self.has_leftover_copies).apply(
             lambda has_one: max(size, 1 + EXTRA_ORDINAL) if has_one else size
         )
 
     def admitted(self, workload: str, template: pulumi.Input[T]) -> pulumi.Output[T]:
-        """Return a template with the values that admission would store, so that Pulumi reports no drift for them.
+        """Return a template as the API server would store it.
 
+        A mutating webhook may replace a value, such as an image. Pulumi would report drift if it wrote the original.
         `workload` is the name under which the template is in `pod_templates` or `job_templates`.
         """
 
@@ -185,9 +191,9 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
 
 
 class InstanceResource(dynamic.Resource):
-    """A dynamic resource with the connection, `namespace`, `instance` and `shared_keys` of the instance's `Preflight`.
+    """A dynamic resource that copies inputs from the instance's `Preflight`.
 
-    It shares the values, and does not depend on `Preflight` through them.
+    These are the connection, `namespace`, `instance` and the `shared_keys`. Copying them creates no dependency.
     """
 
     provider_reference: ClassVar[ProviderReference]
@@ -195,7 +201,7 @@ class InstanceResource(dynamic.Resource):
     shared_keys: ClassVar[Sequence[str]] = ()
 
     def __init__(self, name: str, preflight: Preflight, opts: pulumi.ResourceOptions, **inputs: object) -> None:
-        """Declare the resource. `inputs` are those that only it has, which its class describes."""
+        """Declare the resource. `inputs` are its additional inputs, which each subclass documents."""
         shared = {key: preflight.args.get(key) for key in ("namespace", "instance", *self.shared_keys)}
         props = preflight.connection.props() | shared | inputs
         super().__init__(self.provider_reference, name, props, with_secret_outputs(opts))
