@@ -22,7 +22,7 @@ PROCEDURES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 @pytest.mark.parametrize("procedure", PROCEDURES)
 def test_procedure_deletes_no_protected_resource(procedure: str) -> None:
-    before, after = (declare_once(**VOLUMES, **spec) for spec in PROCEDURES[procedure])
+    before, after = (declare_once("replica", **VOLUMES, **spec) for spec in PROCEDURES[procedure])
     deleted = {resource.label for resource in before} - {resource.label for resource in after}
     unprotected = {resource.label for resource in before if resource.protect is False}
     assert deleted
@@ -32,6 +32,6 @@ def test_procedure_deletes_no_protected_resource(procedure: str) -> None:
 
 
 def test_data_and_backups_inherit_the_protection() -> None:
-    program = declare_once(**VOLUMES, **BACKUP)
+    program = declare_once("replica", **VOLUMES, **BACKUP)
     for kind in ("StatefulSet", "PersistentVolumeClaim", "SystemPasswords", "CronJob", "PrimaryAssignment"):
         assert {resource.protect for resource in program.of(kind)} == {None}, kind
