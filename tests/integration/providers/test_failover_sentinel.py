@@ -67,7 +67,7 @@ def test_rollout_switches_over_without_losing_writes(env: GroupEnv, sentinels: S
     assert outs["phase"] == "Ready"
     assert {env.sets.revisions()[f"sessions-s0-{ordinal}"] for ordinal in range(3)} == {"r2"}
     assert [line for line in env.applied_steps() if "replaced Pod" in line] == [
-        f"s0-{ordinal}: replaced Pod" for ordinal in (2, 1, 0)
+        f"s0-{ordinal}: replaced Pod" for ordinal in (1, 2, 0)
     ]
     assert outs["primary"] == "sessions-s0-1"
     assert sentinels.reported_primaries() == {host(env, SECOND)}
