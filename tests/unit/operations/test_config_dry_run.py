@@ -94,7 +94,7 @@ def test_sentinel_image_without_a_shell_is_refused_before_the_update(fake: FakeA
 def test_trial_needs_room_for_every_temporary_replica(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, *, has_room: bool
 ) -> None:
-    monkeypatch.setattr(trial, "temporary_replicas", lambda _: [Member(0, 1), Member(1, 1)])
+    monkeypatch.setattr(trial, "first_replicas", lambda _: [Member(0, 1), Member(1, 1)])
     started = pod(0)["status"]
     statuses = iter((started, started if has_room else UNSCHEDULABLE))
     node = DryRunNode(fake, lambda _spec: next(statuses))
