@@ -104,8 +104,8 @@ def test_rollout_replaces_pods_in_order_without_losing_writes(
     assert outs["phase"] == "Ready"
     assert set(env.sets.revisions().values()) == {"r2"}
     assert [line for line in env.applied_steps() if "replaced Pod" in line or "switch over" in line] == [
-        "s0-2: replaced Pod",
         "s0-1: replaced Pod",
+        "s0-2: replaced Pod",
         "s0-0: switch over to s0-1",
         "s0-0: replaced Pod",
     ]
@@ -124,15 +124,15 @@ def test_rollout_replans_if_replica_is_lost_during_pdb_wait(env: GroupEnv) -> No
         if refused:
             return ""
         refused.append(path)
-        env.group.execute(SECOND, "REPLICAOF", UNUSED_ADDRESS, 1)
+        env.group.execute(THIRD, "REPLICAOF", UNUSED_ADDRESS, 1)
         return "The disruption budget sessions needs 2 healthy pods and has 2 currently"
 
     env.fake.budget = budget
     env.sets.declare("r2")
     assert env.update(workload_revision="r2")["phase"] == "Ready"
-    assert refused[0].endswith("sessions-s0-2")
+    assert refused[0].endswith("sessions-s0-1")
     replaced = [line for line in env.applied_steps() if "replaced Pod" in line]
-    assert replaced == [f"{member}: replaced Pod" for member in (SECOND, THIRD, FIRST)]
+    assert replaced == [f"{member}: replaced Pod" for member in (THIRD, SECOND, FIRST)]
 
 
 def test_pinned_primary_causes_switchover(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
