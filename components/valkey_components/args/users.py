@@ -13,8 +13,8 @@ from valkeyctl.dataplane.auth.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINE
 from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem, word_problem
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 
+from ..config.acl_rules import CONFIG_GET, PUBLISH, hello_problem, parse_selectors
 from ..names import namespace_problem, user_connection_secret_name
-from .acl_rules import CONFIG_GET, PUBLISH, hello_problem, parse_selectors
 from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKey, SecretKeyName, checked, matching, unique
 
 #: A category, or a command with an optional subcommand. The server decides whether it exists.
