@@ -549,7 +549,7 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
         (*lines_of(observed.plan), *lines_of(observed.sentinel_plan)),
         replication_rows(observed, pods, zones),
         sentinel_rows(observed, pods, zones),
-        partition_advice(observed.view, pods) if uses_lease else (),
+        partition_advice(observed.view, pods, uses_lease=uses_lease),
     )
 
 

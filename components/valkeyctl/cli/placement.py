@@ -59,10 +59,11 @@ def with_remedy(condition: Condition, evictions: Sequence[str]) -> Condition:
     return replace(condition, message=f"{condition.message}. {remedy}")
 
 
-def partition_advice(view: ReplicationView, pods: Sequence[PodState]) -> list[str]:
-    """Explain why Lease failover keeps a primary that has lost contact with its running replicas, or return [].
+def partition_advice(view: ReplicationView, pods: Sequence[PodState], *, uses_lease: bool) -> list[str]:
+    """Explain why a primary that has lost contact with its running replicas is not replaced, or return [].
 
     That is the case if those replicas share one Kubernetes node, because that node may be the one that is cut off.
+    Unless the instance `uses_lease`, the replicas must also have blocked their promotion by the Sentinels.
     """
     if len(view.primaries) != 1:
         return []
@@ -71,7 +72,8 @@ def partition_advice(view: ReplicationView, pods: Sequence[PodState]) -> list[st
     has_contact = any(not replica.online or (replica.lag_s or 0) < MAX_SILENCE_S for replica in listed)
     replicas = {member for member, server in view.nodes.items() if server.was_linked}
     nodes = {pod.node for pod in pods if pod.member in replicas}
-    if has_contact or len(nodes) != 1:
+    is_kept = uses_lease or all(view.nodes[member].priority == 0 for member in replicas)
+    if has_contact or len(nodes) != 1 or not is_kept:
         return []
     advice = (
         f"{primary.member} has no contact with a replica, and stays the primary: all running replicas are on node "

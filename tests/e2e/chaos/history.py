@@ -9,7 +9,7 @@ from enum import StrEnum
 from itertools import pairwise
 from typing import NamedTuple
 
-from tests.e2e.chaos.plan import INSTANCES, REPLICA, SPEC_CHANGES, Action, Pair, Step
+from tests.e2e.chaos.plan import FAILOVER, INSTANCES, REPLICA, SPEC_CHANGES, Action, Pair, Step
 
 LOSSLESS = {
     *SPEC_CHANGES,
@@ -24,6 +24,8 @@ UNINTERRUPTED = {Action.SETTINGS, Action.API_OUTAGE}
 RESUME_TIMEOUT_S, UNINTERRUPTED_TIMEOUT_S = 60, 10
 #: The longest write gap that passes in a pair of a degraded condition and a routine event, or on two nodes.
 DEGRADED_TIMEOUT_S = 20
+#: The same for `failover` on two nodes, whose replica first waits 15 s for a sign that the primary is still serving.
+TIEBREAK_TIMEOUT_S = 35
 #: The same from the restart of one of two nodes, for an instance that needs it. Its Pods take a minute to start.
 NODE_START_TIMEOUT_S = 180
 #: A known limit: a server that was frozen together with its watchdog accepts writes until the watchdog runs again.
@@ -174,6 +176,8 @@ def _allowed_gap_s(outcome: Outcome, instance: str) -> float:
         return UNINTERRUPTED_TIMEOUT_S
     if outcome.on_two_nodes and instance in outcome.exposed:
         return NODE_START_TIMEOUT_S
+    if outcome.on_two_nodes and instance == FAILOVER and action not in LOSSLESS:
+        return TIEBREAK_TIMEOUT_S
     if isinstance(action, Pair) or outcome.on_two_nodes:
         return DEGRADED_TIMEOUT_S
     return RESUME_TIMEOUT_S

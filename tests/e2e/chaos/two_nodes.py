@@ -49,14 +49,14 @@ class TwoNodes:
             lost = [pod for pod in instances.primaries[name] if pod in residents]
             if any(copies[_shard_of(pod)] > 1 for pod in lost):
                 outcome.colocated.append(name)
-            if not lost and name in (FAILOVER, REPLICA) and outcome.step.action is not Action.PARTITION_PODS:
+            if not lost and name in (FAILOVER, REPLICA):
                 outcome.spared.append(name)
+        if outcome.step.action is Action.PARTITION_PODS:
+            # Replicas on one node do not replace a primary that still reaches the API server.
+            outcome.exposed += [name for name in (FAILOVER, REPLICA) if instances.primaries[name][0] in residents]
+            return
         if instances.primaries[FAILOVER][0] in residents and outcome.node == self._node_of_most_sentinels():
             outcome.exposed.append(FAILOVER)
-        if outcome.step.action is Action.PARTITION_PODS:
-            if instances.primaries[REPLICA][0] in residents:  # Replicas on one node do not take its Lease.
-                outcome.exposed.append(REPLICA)
-            return
         for name in outcome.exposed:
             warning = self._tolerance_message(name)
             assert f"node {outcome.node} has" in warning, f"the status of {name} does not warn: {warning!r}"

@@ -1,4 +1,4 @@
-"""Replication groups on two Kubernetes nodes, while the node without the primary is cut off. The steps run in order."""
+"""Replication groups on two Kubernetes nodes, while one of them is cut off. The steps run in order."""
 
 import time
 from collections import Counter
@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.e2e.chaos.history import TIEBREAK_TIMEOUT_S
 from tests.e2e.chaos.two_nodes import third_node_cordoned
 from tests.e2e.harness import replication, replication_probe
 from tests.e2e.harness.client import service
@@ -59,6 +60,10 @@ def node_with_most(pods: Iterable[Object]) -> str:
     return Counter(map(node_of, pods)).most_common(1)[0][0]
 
 
+def sentinel_pods(group: ReplicationGroup) -> list[Object]:
+    return group.kube.items("pods", group.namespace, "app.kubernetes.io/name=valkey-sentinel")
+
+
 def move_primary_off(group: ReplicationGroup, node: str) -> None:
     """Switch over to the only member that does not run on `node`, unless it is the primary."""
     (target,) = (name for name, pod in group.pods().items() if node_of(pod) != node)
@@ -80,7 +85,7 @@ def cut_off(node: str, peers: str) -> Generator[None]:
 
 @pytest.mark.parametrize("name", [FAILOVER])
 def test_reads_fall_back_to_the_primary_without_most_sentinels(group: ReplicationGroup) -> None:
-    node = node_with_most(group.kube.items("pods", group.namespace, "app.kubernetes.io/name=valkey-sentinel"))
+    node = node_with_most(sentinel_pods(group))
     move_primary_off(group, node)
     primary = group.healed().primary
 
@@ -96,9 +101,9 @@ def test_reads_fall_back_to_the_primary_without_most_sentinels(group: Replicatio
     assert group.healed().primary.pod == primary.pod
 
 
-@pytest.mark.parametrize("name", [REPLICA])
+@pytest.mark.parametrize("name", [FAILOVER, REPLICA])
 def test_replicas_on_one_node_do_not_replace_the_primary(group: ReplicationGroup) -> None:
-    node = node_with_most(group.pods().values())
+    node = node_with_most(sentinel_pods(group) if group.name == FAILOVER else group.pods().values())
     move_primary_off(group, node)
     primary = group.healed().primary
 
@@ -110,6 +115,18 @@ def test_replicas_on_one_node_do_not_replace_the_primary(group: ReplicationGroup
     assert group.healed().primary.pod == primary.pod
     assert group.missing(records) == []
     assert f"replicas are on node {node}" in " ".join(status.split())
+
+
+@pytest.mark.parametrize("name", [FAILOVER])
+def test_replica_on_one_node_replaces_a_lost_primary(group: ReplicationGroup) -> None:
+    move_primary_off(group, node_with_most(sentinel_pods(group)))
+    primary = group.healed().primary.pod
+    node = node_of(group.pods()[primary])
+
+    with group.writing(must_recover=True, max_gap_ms=TIEBREAK_TIMEOUT_S * 1000) as records, cut_off(node, "all"):
+        replication_probe.wait_for_failover(group.kube, group.namespace, group.name, primary)
+    print("write gaps in ms:", [round(record.gap_ms) for record in records])  # noqa: T201
+    assert group.healed().primary.pod != primary
 
 
 @pytest.mark.parametrize("name", [REPLICA])

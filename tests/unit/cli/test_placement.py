@@ -77,4 +77,4 @@ def test_status_explains_why_a_primary_stays(nodes: str, lag_s: int, *, online: 
     listed = tuple(ListedReplica(name(member), online, 1, lag_s) for member in (B, C))
     view = change(formed().view(), A, replicas=listed)
     pods = [PodState(member, f"t-{member}", "Running", node) for member, node in nodes_of(nodes).items()]
-    assert ["node b" in line for line in partition_advice(view, pods)] == ([True] if explained else [])
+    assert ["node b" in line for line in partition_advice(view, pods, uses_lease=True)] == ([True] if explained else [])

@@ -3,8 +3,16 @@
 from __future__ import annotations
 
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
-from valkeyctl.agent.failover.sentinel.tiebreak import BlockState, Observation, Primary, decide, uses_tiebreaker
+from valkeyctl.agent.failover.sentinel.tiebreak import (
+    BlockState,
+    Observation,
+    Primary,
+    decide,
+    is_only_witness,
+    uses_tiebreaker,
+)
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server.client import MalformedReplyError
@@ -13,6 +21,8 @@ from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.endpointslices import pods_in, slice_path
+from valkeyctl.kube.labels import replicas_service_name
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
@@ -23,6 +33,13 @@ LINK_IDLE_S = 2
 Even an idle primary sends data that often, because it replicates the Sentinels' hello messages.
 """
 SOURCE = "sentinels"
+
+
+def _reported_state(status: MemberStatus) -> Primary:
+    """Return the state of the primary according to the `status` from its agent."""
+    if status.held:
+        return Primary.EXITED
+    return Primary.SERVING if status.is_primary else Primary.DOWN
 
 
 class PromotionBlock:
@@ -68,25 +85,25 @@ class PromotionBlock:
         member = self._sentinels.reported_primary(self._sentinels.quorum) or self._group.last_upstream
         if member is None or member == self._local.environment.member:
             return None
-        return self._query_agent(member) or self._read_pod(member)
-
-    def _query_agent(self, primary: Member) -> Primary | None:
-        """Return the state that the primary's agent reports, or None if it does not respond."""
-        status = self._group.peers.query([primary], PEER_TIMEOUT_S).get(primary)
-        if status is None:
-            return None
-        if status.held:
-            return Primary.EXITED
-        return Primary.SERVING if status.is_primary else Primary.DOWN
-
-    def _read_pod(self, primary: Member) -> Primary:
-        env = self._local.environment
-        path = path_of("v1", "pods", env.namespace, pod_name(env.instance, primary))
+        statuses = self._group.peers.query({member, *self._group.desired.others}, PEER_TIMEOUT_S)
+        if member in statuses:
+            return _reported_state(statuses[member])
         try:
-            pod = self._local.api().with_timeout(API_TIMEOUT_S).find(path)
+            return self._read_state(member, statuses)
         except KubeError:
             return Primary.UNKNOWN
-        return Primary.READY if pod is not None and is_ready(pod) else Primary.DOWN
+
+    def _read_state(self, primary: Member, responding: PeerStatuses) -> Primary:
+        """Read the state of a primary whose agent is unreachable from the API server. Raises KubeError."""
+        env = self._local.environment
+        api = self._local.api().with_timeout(API_TIMEOUT_S)
+        pod = api.find(path_of("v1", "pods", env.namespace, pod_name(env.instance, primary)))
+        if pod is None or not is_ready(pod):
+            return Primary.DOWN
+        if not is_only_witness(env.member, primary, responding, self._group.kubernetes_nodes):
+            return Primary.READY
+        readers = api.find(slice_path(env.namespace, replicas_service_name(env.instance)))
+        return Primary.SILENT if env.pod in pods_in(readers or {}) else Primary.REROUTED
 
     def _set_priority_to_zero(self) -> None:
         try:

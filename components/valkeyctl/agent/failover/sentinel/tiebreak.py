@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from valkeyctl.agent.peers.dns import Location
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import majority
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
@@ -24,6 +25,8 @@ MIN_DOWN_AFTER_MS = 5000
 """The shortest `down-after-milliseconds` within which a replica can detect its isolation and block its promotion."""
 FAILOVER_S = 25.0
 """Seconds that the Sentinels may need for a failover after `down-after-milliseconds`, including one split vote."""
+REROUTING_S = 15.0
+"""Seconds within which a serving primary removes a lost replica from `-ro`. Its agent starts to do so after 10 s."""
 CONFIRMED_AFTER_S = 3.0
 """Seconds for which the cause of a block must last to count as a partition. A shorter one may be one failed request."""
 RELEASE_AFTER_S = 10.0
@@ -53,6 +56,18 @@ def uses_tiebreaker(sentinels: SentinelConfig, locations: Mapping[str, Location]
     return max(counts, default=0) + unknown >= votes_for_failover(sentinels)
 
 
+def is_only_witness(own: Member, primary: Member, responding: Collection[Member], nodes: Mapping[Member, str]) -> bool:
+    """Return whether a fault in the network of this replica's Kubernetes node could be why the primary is unreachable.
+
+    That is the case if the primary runs on another node, and none of the `responding` members does. `nodes` has each
+    member's node.
+    """
+    own_node = nodes.get(own)
+    primary_is_remote = nodes.get(primary) != own_node
+    reaches_another_node = any(nodes.get(member, own_node) != own_node for member in responding)
+    return primary_is_remote and not reaches_another_node
+
+
 class Primary(Enum):
     """The state of the primary, as a replica observes it."""
 
@@ -63,7 +78,11 @@ class Primary(Enum):
     SERVING = auto()
     """Its agent reports the primary role."""
     READY = auto()
-    """Its agent is unreachable, and the API server reports its Pod as Ready."""
+    """Its agent is unreachable, and its Pod is Ready. This replica is not the only witness."""
+    SILENT = auto()
+    """Its agent is unreachable, and its Pod is Ready. This replica is the only witness, and `-ro` still selects it."""
+    REROUTED = auto()
+    """Like `SILENT`, but the primary's agent has removed this replica from `-ro`."""
     DOWN = auto()
     """Either its agent reports no serving primary, or its agent is unreachable and its Pod is not Ready."""
     UNKNOWN = auto()
@@ -131,8 +150,10 @@ def decide(observation: Observation, state: BlockState) -> BlockState:
 def _may_serve_without_replica(observation: Observation, state: BlockState) -> bool:
     """Return whether the primary may be accepting writes that a promotion of this replica would discard."""
     match observation.primary:
-        case Primary.UNKNOWN:
+        case Primary.UNKNOWN | Primary.REROUTED:
             return True
+        case Primary.SILENT:
+            return observation.at - state.connected_at < REROUTING_S
         case Primary.READY:
             # A Pod stays Ready for a while after its node is lost, so Ready alone must not prevent a failover.
             was_cut_off = state.block is not None and state.block.is_confirmed

@@ -19,6 +19,7 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.kube.api.objects import Object
 
+LOCAL = Member(0, 0)
 MEMBERS = {"second": SECOND, "third": THIRD}
 #: The node of each Sentinel. Its letter is the zone.
 SPREAD, TWO_NODES = "a1 a2 a3 a4", "a1 a2 a2"
@@ -43,13 +44,15 @@ class Partition:
     service_moves_at: int = 60
     primary_is_ready: bool = False
     unready: range = range(0)
+    member_nodes: str = ""
+    leaves_readers_at: int = 60
 
     def _fence(self) -> tuple[IsolationFence, Mock, Mock, Mock]:
         clock, api = Mock(), Mock()
         api.with_timeout.return_value.find = lambda path: self._read(path, clock.now())
         local = fake_local(connect=MagicMock(), in_prestop=Mock(is_set=lambda: self.in_prestop), api=lambda: api)
         known = [Address(str(number)) for number in self.pod_sentinels]
-        local.environment = Mock(sentinels=known, pod="me", namespace="n", instance="t")
+        local.environment = Mock(sentinels=known, member=LOCAL, pod="me", namespace="n", instance="t")
         desired = Mock(
             current=Mock(formed=self.formed), has_source=False, others=(SECOND, THIRD), member_at=MEMBERS.get
         )
@@ -58,6 +61,7 @@ class Partition:
         sentinels.spec = Mock(addresses=addresses, quorum=self.quorum, down_after_ms=self.down_after_ms)
         group = Mock(desired=desired, peers=FakePeers(lambda: self.agents))
         group.dns.locations = {str(number): Location(node, node[0]) for number, node in enumerate(self.nodes.split())}
+        group.kubernetes_nodes = dict(zip((LOCAL, SECOND, THIRD), self.member_nodes.split(), strict=False))
         return IsolationFence(local, group, sentinels, clock), local, sentinels, clock
 
     def _read(self, path: str, second: int) -> Object:
@@ -66,7 +70,8 @@ class Partition:
         if "/pods/" in path:
             is_ready = self.primary_is_ready and second not in self.unready
             return {"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": str(is_ready)}]}}
-        return {"endpoints": [{"targetRef": {"name": "me" if second < self.service_moves_at else "second"}}]}
+        moves_at = self.leaves_readers_at if path.endswith("-ro") else self.service_moves_at
+        return {"endpoints": [{"targetRef": {"name": "me" if second < moves_at else "second"}}]}
 
     def blocked_seconds(self) -> list[int]:
         """Return when a replica blocks its promotion, if it receives no data from `SECOND` for the first 50 s."""
@@ -140,7 +145,23 @@ def test_primary_is_demoted_only_if_it_could_miss_a_failover(case: str) -> None:
 
 
 ISOLATED = Partition(nodes=TWO_NODES, without_api=range(60))
+ONLY_WITNESS = Partition(
+    nodes=TWO_NODES, member_nodes="a2 a1 a2", agents={THIRD: MemberStatus(THIRD)}, primary_is_ready=True
+)
 REPLICA_CASES = {
+    "its node loses the Pod network": (replace(ONLY_WITNESS, leaves_readers_at=11), range(2, 50)),
+    "its node returns to the API server first": (
+        replace(ONLY_WITNESS, leaves_readers_at=11, without_api=range(30)),
+        range(2, 50),
+    ),
+    "a lost primary stays Ready": (ONLY_WITNESS, range(2, 16)),
+    "the same during a short API outage": (replace(ONLY_WITNESS, without_api=range(10)), range(2, 16)),
+    "the primary is lost during the partition": (
+        replace(ONLY_WITNESS, leaves_readers_at=11, unready=range(30, 60)),
+        range(2, 39),
+    ),
+    "a replica on a third node is a second witness": (replace(ONLY_WITNESS, member_nodes="a2 a1 a3"), range(32, 50)),
+    "no network separates it from the primary": (replace(ONLY_WITNESS, member_nodes="a2 a2 a2"), range(32, 50)),
     "its node is isolated": (ISOLATED, range(2, 50)),
     "the API server returns first": (replace(ISOLATED, without_api=range(40), primary_is_ready=True), range(2, 50)),
     "the primary was lost in an API outage": (replace(ISOLATED, without_api=range(20)), range(2, 29)),
