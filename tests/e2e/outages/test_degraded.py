@@ -47,7 +47,9 @@ def test_switchover_is_refused_until_endpoint_slices_can_be_written(
         refused = stack.up("--continue-on-error", expect=None, timeout_s=ROLLOUT_TIMEOUT_S)
         assert {group.ready().primary.pod for group in pair.values()} == before
 
-    assert_refused(refused, UNREACHABLE_WEBHOOK, *(f"{name} is Failed: cannot switch over" for name in pair))
+    assert_refused(
+        refused, UNREACHABLE_WEBHOOK, *(f"the update of {name} stopped: cannot switch over" for name in pair)
+    )
     assert not any(record.errors for record in records), records
 
     deployment.apply()

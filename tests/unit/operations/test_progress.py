@@ -52,7 +52,7 @@ def test_longer_timeout_is_suggested_only_if_it_can_help(reporter: ProgressRepor
 def test_pod_problems_become_the_cause_of_a_failure(reporter: ProgressReporter) -> None:
     blocked = BlockedError("odd", where="sessions", cause="a reason", remedy="Do it.")
     what, cause, fix = reporter.fail(blocked, Phase.REBALANCING, [STUCK], "a risk").render().splitlines()
-    assert what == "sessions is Failed: odd", "the migration does not resume by itself"
+    assert what == "the update of sessions stopped: odd", "the migration does not resume by itself"
     assert re.fullmatch(r"  cause: a reason; .*sessions-s3-0.*Insufficient cpu.*; a risk", cause)
     assert fix.endswith("Do it.")
     details = read_status(reporter.api, "valkey", "sessions").failure_details

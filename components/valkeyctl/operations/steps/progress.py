@@ -397,8 +397,11 @@ class ProgressReporter:
         self.recorder.phase(str(final_phase), failure.problem, warning=True)
         if isinstance(error, LeaseHeldError | ReconcileInterruptedError):
             return error
+        # "is Failed" would suggest an outage, although only the update of a healthy instance has stopped.
+        instance = self.ref.instance
+        headline = f"{instance} is {phase}" if final_phase is phase else f"the update of {instance} stopped"
         return UpdateFailedError(
-            f"{self.ref.instance} is {final_phase}: {error.what}",
+            f"{headline}: {error.what}",
             where="" if error.where == self.ref.instance else error.where,
             cause=failure.cause,
             remedy=error.remedy or self._default_remedy(error, pods),
