@@ -56,6 +56,9 @@ OPERATIONS = (
     Comparison("pulumi_overhead", "no-op up 3x1", "Update 3×1 without changes", _BARE),
 )
 BATCHES = (
+    Comparison("default_rollout", "cluster: time", "Rolling update of the default cluster, 3×2", "0.5.0"),
+    Comparison("default_rollout", "cluster: waves", "Waits for a new Pod in 3×2", "0.5.0"),
+    Comparison("default_rollout", "failover: time", "Rolling update of the default `failover` instance", "0.5.0"),
     Comparison("rollout", "parallel rollout: time", "Rolling update of 12×1 in batches of 3", "One shard at a time"),
     Comparison("extra_copy", "rollout of 3x1: time", "Rolling update of 3×1 with extra copies", "0.3.0"),
     Comparison("extra_copy", "rollout of 3x1: waits for a new Pod", "Waits for a new Pod in 3×1", "0.3.0"),
