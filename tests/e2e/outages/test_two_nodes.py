@@ -115,6 +115,7 @@ def test_replicas_on_one_node_do_not_replace_the_primary(group: ReplicationGroup
     assert group.healed().primary.pod == primary.pod
     assert group.missing(records) == []
     assert f"replicas are on node {node}" in " ".join(status.split())
+    assert "set replica-priority" not in status, "`pulumi up` would let the Sentinels promote the replica"
 
 
 @pytest.mark.parametrize("name", [FAILOVER])

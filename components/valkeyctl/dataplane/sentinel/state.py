@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
+from valkeyctl.dataplane.copies import MAX_SILENCE_S
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication.model import ServerView, SwitchoverState
 from valkeyctl.dataplane.sentinel.model import (
@@ -199,8 +200,14 @@ class SentinelState:
         )
 
     def is_in_sync(self, server: ServerView) -> bool:
-        """Return whether a server is a replica of the primary with its link up."""
-        return server in self.replicas and server.link is not None and server.link.up
+        """Return whether a server is a replica of the primary with a working link.
+
+        In a partition, both servers report the link as up for a minute. Only the acknowledgments stop.
+        """
+        if self.primary is None or server not in self.replicas or server.link is None:
+            return False
+        lags_s = [listed.lag_s or 0 for listed in self.primary.replicas if self.is_at(listed.at, server)]
+        return server.link.up and min(lags_s, default=0) < MAX_SILENCE_S
 
     def replica_of(self, view: SentinelView, member: Member) -> KnownReplica | None:
         """Return the Sentinel's replica entry for `member`, preferring one that is not down; None if there is none."""

@@ -46,8 +46,9 @@ def set_priorities(state: SentinelState, builder: PlanBuilder[Action], preferenc
         is_rival = preference is not None and server.role is Role.REPLICA and server.member != preference.member
         if preference is not None and is_rival and wanted <= preference.priority:
             wanted = preference.priority + 1
-        is_starting = server.priority == 0 and server.role is Role.REPLICA and not state.is_in_sync(server)
-        if server.priority != wanted and not is_starting:
+        # An agent sets 0 while its replica has not synced yet, or is cut off from the primary.
+        is_blocked = server.priority == 0 and server.role is Role.REPLICA and not state.is_in_sync(server)
+        if server.priority != wanted and not is_blocked:
             builder.add(SetPriority(server.member, wanted))
 
 

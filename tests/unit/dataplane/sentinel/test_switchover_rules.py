@@ -137,6 +137,14 @@ def test_replica_keeps_priority_0_during_initial_sync() -> None:
     assert plan(world.spec, syncing) == Done()
 
 
+def test_replica_that_is_cut_off_keeps_priority_0() -> None:
+    """Its link stays up for a minute. The Sentinels on its side would promote it in place of the serving primary."""
+    world = formed()
+    world.servers[1].priority = 0
+    listed = tuple(replace(replica, lag_s=20) for replica in world.view().nodes[member(0)].replicas)
+    assert plan(world.spec, with_server(world.view(), 0, replicas=listed)) == Done()
+
+
 def test_no_switchover_to_out_of_sync_replica() -> None:
     world = formed(spec_of(requested_primary=member(2)))
     assert planned(with_server(world.view(), 2, link=None), world.spec) == ()

@@ -22,7 +22,7 @@ from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import pods_in, slice_path
-from valkeyctl.kube.labels import replicas_service_name
+from valkeyctl.kube.labels import reader_slice_name
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
@@ -102,8 +102,8 @@ class PromotionBlock:
             return Primary.DOWN
         if not is_only_witness(env.member, primary, responding, self._group.kubernetes_nodes):
             return Primary.READY
-        readers = api.find(slice_path(env.namespace, replicas_service_name(env.instance)))
-        return Primary.SILENT if env.pod in pods_in(readers or {}) else Primary.REROUTED
+        own_slice = api.find(slice_path(env.namespace, reader_slice_name(env.instance, env.member)))
+        return Primary.SILENT if env.pod in pods_in(own_slice or {}) else Primary.REROUTED
 
     def _set_priority_to_zero(self) -> None:
         try:

@@ -18,6 +18,7 @@ from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import reader_slice_name
 
 LOCAL = Member(0, 0)
 MEMBERS = {"second": SECOND, "third": THIRD}
@@ -64,14 +65,16 @@ class Partition:
         group.kubernetes_nodes = dict(zip((LOCAL, SECOND, THIRD), self.member_nodes.split(), strict=False))
         return IsolationFence(local, group, sentinels, clock), local, sentinels, clock
 
-    def _read(self, path: str, second: int) -> Object:
+    def _read(self, path: str, second: int) -> Object | None:
         if second in self.without_api:
             raise ApiUnreachableError("timed out")
         if "/pods/" in path:
             is_ready = self.primary_is_ready and second not in self.unready
             return {"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": str(is_ready)}]}}
-        moves_at = self.leaves_readers_at if path.endswith("-ro") else self.service_moves_at
-        return {"endpoints": [{"targetRef": {"name": "me" if second < moves_at else "second"}}]}
+        if not path.endswith("-rw"):
+            is_reader = path.endswith(reader_slice_name("t", LOCAL)) and second < self.leaves_readers_at
+            return {"endpoints": [{"targetRef": {"name": "me"}}]} if is_reader else None
+        return {"endpoints": [{"targetRef": {"name": "me" if second < self.service_moves_at else "second"}}]}
 
     def blocked_seconds(self) -> list[int]:
         """Return when a replica blocks its promotion, if it receives no data from `SECOND` for the first 50 s."""
