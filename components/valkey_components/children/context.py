@@ -52,6 +52,16 @@ def labeling(access: KubernetesAccess, added: pulumi.Input[AddedMetadata]) -> Ku
     return replace(access, connection=_LabelingConnection(own.context, own.kubeconfig, own.transport, added))
 
 
+def hiding_status(options: ResourceOptions) -> ResourceOptions:
+    """Return `options` for an object whose controller keeps updating its status.
+
+    After each such update, the refresh in `pulumi preview --diff` would print the object's managed fields, which take
+    hundreds of lines. No input is hidden (ADR 5).
+    """
+    hidden = ["status", "metadata.managedFields", "metadata.resourceVersion"]
+    return ResourceOptions.merge(options, ResourceOptions(hide_diffs=hidden))
+
+
 @dataclass(frozen=True)
 class Children:
     """A factory for the children of one component.
@@ -146,7 +156,7 @@ class Children:
             self.names.of(name),
             metadata=self.identity.metadata(name),
             spec=workloads.budget_spec(pod_labels, protects_copies=protects_copies),
-            opts=self.object_options(),
+            opts=hiding_status(self.object_options()),
         )
 
     def role(self, name: str, rules: Any, *, account: str) -> list[pulumi.Resource]:
@@ -191,7 +201,7 @@ class Children:
             self.names.of(name),
             metadata=identity.metadata(name, shard=shard, annotations=self._storage_annotations(persistence)),
             spec=spec,
-            opts=self.object_options(*after, *claims, ignore_changes=workloads.IGNORED_CHANGES),
+            opts=hiding_status(self.object_options(*after, *claims, ignore_changes=workloads.IGNORED_CHANGES)),
         )
 
     def _storage_annotations(self, persistence: Persistence | None) -> dict[str, Any]:

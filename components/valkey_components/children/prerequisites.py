@@ -44,7 +44,7 @@ from ..manifests.pod.code import job_code
 from ..manifests.workloads import claim_spec
 from ..names import headless_name
 from ..servers import Args, Servers
-from .context import Children
+from .context import Children, hiding_status
 
 
 def create_services(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
@@ -188,11 +188,13 @@ def create_jobs(
     for name, spec in servers.cron_jobs().items():
         is_bootstrap = name == bootstrap_name(servers.instance)
         factory = children.unprotected() if is_bootstrap else children
+        has_schedule = not is_bootstrap and args.backup is not None and "schedule" in args.backup.model_fields_set
+        options = factory.object_options(*shared, *secrets)
         cron_job = kubernetes.batch.v1.CronJob(
             children.names.of(name),
             metadata=servers.identity.metadata(name),
             spec=admitted(name, servers.derive(spec)),
-            opts=factory.object_options(*shared, *secrets),
+            opts=hiding_status(options) if has_schedule else options,
         )
         resources.append(cron_job)
     if backup := args.backup:

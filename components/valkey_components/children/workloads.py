@@ -14,7 +14,7 @@ from ..manifests import workloads
 from ..manifests.metadata import NO_WAIT
 from ..manifests.pod.template import pod_template
 from ..servers import Args, Servers
-from .context import Children
+from .context import Children, hiding_status
 
 Workloads: TypeAlias = "dict[str, kubernetes.apps.v1.StatefulSet | kubernetes.apps.v1.Deployment]"
 
@@ -45,5 +45,5 @@ def _create_deployment(
     )
     metadata = servers.identity.metadata(name, shard=member.shard, annotations=NO_WAIT)
     return kubernetes.apps.v1.Deployment(
-        children.names.of(name), metadata=metadata, spec=spec, opts=children.object_options(*after)
+        children.names.of(name), metadata=metadata, spec=spec, opts=hiding_status(children.object_options(*after))
     )

@@ -151,16 +151,19 @@ def assert_agents_have_own_user(deployment: Deployment[Any]) -> None:
 
 
 def preview_one_setting(stack: Stack, instance: str) -> None:
-    """Preview a change of one directive as the guide advises a reviewer to. The stack config stays as it was."""
+    """Preview a change of one directive, with and without the guide's flag. The stack config stays as it was."""
     spec = stack.spec(instance)
     stack.merge(instance, config={**spec["config"], "hz": 30})
-    output = stack.run("preview", "--diff", "--suppress-outputs").output
+    advised = stack.run("preview", "--diff", "--suppress-outputs").output
+    plain = stack.run("preview", "--diff").output
     stack.change(instance, spec)
-    assert "to do: apply live: hz '30'" in output, output
-    assert '"20" => "30"' in output, output
-    # Pulumi prints "@ previewing update" while it waits.
-    lines = [line for line in output.splitlines() if not line.startswith("@")]
-    assert len(lines) <= 60, output
+    for output, max_lines in ((advised, 60), (plain, 80)):
+        assert "to do: apply live: hz '30'" in output, output
+        assert '"20" => "30"' in output, output
+        # Pulumi prints "@ previewing update" while it waits.
+        lines = [line for line in output.splitlines() if not line.startswith("@")]
+        assert len(lines) <= max_lines, output
+    assert "metadata.managedFields (hidden)" in plain, "after a rollout, they would take hundreds of lines"
 
 
 def change_settings(deployment: Deployment[Any]) -> None:
