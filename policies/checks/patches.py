@@ -45,6 +45,12 @@ _COMMON_FIELDS = (
 _COMMON_VARIABLES = ("VALKEY_*", "AGENT_*", "POD_*", "NODE_*", "CLUSTER_DOMAIN", "TZ", "MALLOC_CONF", "JE_MALLOC_CONF")
 #: Where a built-in container may mount an added volume. Elsewhere, the volume could replace a program or a library.
 MOUNT_DIRECTORIES = ("/mnt", "/modules", "/opt/modules")
+#: Where the components mount their own volumes. A patch could otherwise mount `data` over a program.
+_BUILT_IN_PATHS = (
+    *("/backups", "/data", "/etc/hosts", "/etc/storage-ca", "/etc/valkey*", "/opt/rclone", "/opt/valkey-*"),
+    *("/run/exporter", "/run/names", "/run/valkey*", "/scratch", "/source", "/tmp"),  # noqa: S108 - a mount path
+    "/var/run/secrets/kubernetes.io/serviceaccount",
+)
 _SERVER_FIELDS = ("command", "preStop", "livenessProbe", "readinessProbe", "startupProbe")
 
 _EXPORTER = "metrics-exporter"
@@ -177,7 +183,7 @@ def _additions(container: Any, volumes: list[Any], pod: PodAllowance) -> Iterato
     if name in pod.containers:
         yield from _built_in_additions(container, allowance, added)
     if name == _EXPORTER:
-        yield from _exporter_additions(container)
+        yield from _exporter_additions(container, has_agent="agent" in pod.containers)
 
 
 def _volume_credentials(volumes: list[Any]) -> Iterator[str]:
@@ -201,11 +207,12 @@ def _built_in_additions(container: Any, allowance: Allowance, added_volumes: set
     for mount in each(container, "volumeMounts"):
         path = posixpath.normpath(as_str(at(mount, "mountPath")))
         is_harmless = any(f"{path}/".startswith(f"{directory}/") for directory in MOUNT_DIRECTORIES)
-        if at(mount, "name") in added_volumes and not is_harmless:
+        is_built_in = at(mount, "name") not in added_volumes and _matches(path, _BUILT_IN_PATHS)
+        if not is_built_in and not is_harmless:
             yield f"path:{path}"
 
 
-def _exporter_additions(container: Any) -> Iterator[str]:
+def _exporter_additions(container: Any, *, has_agent: bool) -> Iterator[str]:
     """Yield a key for each flag or changed variable that could make the exporter reveal a password or data."""
     variables = {at(variable, "name"): variable for variable in each(container, "env")}
     for name, expected in _EXPORTER_VALUES.items():
@@ -213,8 +220,13 @@ def _exporter_additions(container: Any) -> Iterator[str]:
             yield f"env:{name}"
     if at(variables, "REDIS_PASSWORD", "valueFrom", "secretKeyRef", "key") != "_exporter":
         yield "env:REDIS_PASSWORD"
-    if _LISTEN_ADDRESS in variables and not as_str(at(variables, _LISTEN_ADDRESS, "value")).startswith("127.0.0.1:"):
+    # Without the variable, the exporter listens on the Pod's address, where the agent cannot protect it from floods.
+    needs_loopback = has_agent or _LISTEN_ADDRESS in variables
+    if needs_loopback and not as_str(at(variables, _LISTEN_ADDRESS, "value")).startswith("127.0.0.1:"):
         yield f"env:{_LISTEN_ADDRESS}"
+    for name, variable in variables.items():
+        if "$(" in as_str(at(variable, "value")):
+            yield f"env:{name}"
     for argument in strings(container, "args"):
         flag = argument.lstrip("-").partition("=")[0]
         if argument.startswith("-") and not _matches(flag, _EXPORTER_FLAGS):

@@ -45,6 +45,11 @@ BAD: Cases = {
         "projected volume": one(mounting("server", "both"), "server:secret:cache-auth, server:token:api-server"),
         "approved for another container": one(mounting("logs", "vault"), "logs:token:vault", allowed=["server:*"]),
         "replaced programs": one(mounting("agent", "files", "/mnt/../usr/bin"), "agent:path:/usr/bin"),
+        "programs from a built-in volume": one(mounting("agent", "data", "/usr/bin"), "agent:path:/usr/bin"),
+        "exporter without the agent's proxy": one(patched("metrics-exporter"), "env:REDIS_EXPORTER_WEB_LISTEN_ADDRESS"),
+        "password in a variable": one(
+            patched("metrics-exporter", env=[{"name": "GOGC", "value": "$(REDIS_PASSWORD)"}]), "env:GOGC"
+        ),
         "variable": one(patched("server", env=[{"name": "LD_PRELOAD", "value": "hunter2"}]), "server:env:LD_PRELOAD"),
         "variables of a ConfigMap": one(patched("agent", envFrom=[{"configMapRef": {"name": "a"}}]), "field:envFrom"),
         "variables of a Secret": one(patched("logs", envFrom=[{"secretRef": {"name": "a"}}]), "logs:secret:a"),
@@ -57,9 +62,8 @@ BAD: Cases = {
             patched("metrics-exporter", env=[{"name": "REDIS_EXPORTER_WEB_LISTEN_ADDRESS", "value": ":80"}]),
             "env:REDIS_EXPORTER_WEB_LISTEN_ADDRESS",
         ),
-        "exporter without its variables": one(
-            patched("metrics-exporter"), "SCRAPE_ENDPOINT, metrics-exporter:env:REDIS_PASSWORD"
-        ),
+        "exporter without its variables": one(patched("metrics-exporter"), "REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT"),
+        "exporter without its password": one(patched("metrics-exporter"), "metrics-exporter:env:REDIS_PASSWORD"),
     },
     "agent-writes-limited": {
         "no policy": one(of_component(statefulset()), "agents of instance cache"),
