@@ -27,8 +27,9 @@ _REVERT = "or revert the change. Until then, a Pod that is recreated gets the ne
 
 def was_foreseen(pod: PodState, revision: str) -> bool:
     """Return whether `Preflight` expected the replacement of this Pod, and has therefore made the checks. Pure."""
-    has_other_base = pod.exists and pod.revision != revision and not differs_only_in_size(pod.revision, revision)
-    return has_other_base or pod.volume_change is not None
+    is_outdated = pod.exists and pod.revision != revision
+    needs_more_than_resize = is_outdated and not differs_only_in_size(pod.revision, revision)
+    return needs_more_than_resize or pod.volume_change is not None
 
 
 def check_fallback(

@@ -157,25 +157,25 @@ class StageRunner:
     def _start_extra_copies(self, members: Sequence[Member], overrides: SpecOverrides) -> None:
         """Start the Pods before the published spec includes them. If one cannot start, remove all of them again."""
         reporter = self._context.reporter
-        without = self._publish(replace(overrides, temporary_replicas=overrides.temporary_replicas - 1))
+        before = self._publish(replace(overrides, temporary_replicas=overrides.temporary_replicas - 1))
         try:
-            ExtraPods(overrides.apply_to(self._desired), self._discovery, reporter.deadline, without.updater).start(
+            ExtraPods(overrides.apply_to(self._desired), self._discovery, reporter.deadline, before.updater).start(
                 members
             )
         except BlockedError:
             if any(pod.ready for pod in read_pod_states(self._discovery, members)):
-                self._move_primaries(without.desired.replicas)
-            reporter.record_steps(restore_replica_counts(self._discovery, without.desired.members), debug=True)
+                self._move_primaries(before.desired.replicas)
+            reporter.record_steps(restore_replica_counts(self._discovery, before.desired.members), debug=True)
             raise
 
     def _replace(self, overrides: SpecOverrides) -> None:
-        """Replace the outdated Pods, and wait until the instance no longer needs the `overrides`."""
+        """Replace the outdated Pods. If the rollout has temporary replicas, also wait until they can safely leave."""
         active = self._publish(overrides)
         active.updater.replace_pods()
         if overrides == SpecOverrides():
             return
-        # Try a new release before the temporary replicas leave. They have run its code the longest, so the wait is
-        # shortest now. The second call repairs whatever has failed during that wait.
+        # The Pods of a new release must stay Ready for a while. Wait for that now: the temporary replicas have run its
+        # code the longest, so the wait is shortest. The second call repairs whatever has failed meanwhile.
         if active.try_new_release():
             active.updater.replace_pods()
         await_aofs(active.updater.session, self._context.reporter.deadline, self._context)

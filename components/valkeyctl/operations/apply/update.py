@@ -90,7 +90,10 @@ def _apply(topology: Topology, context: UpdateContext) -> dict[str, Any]:
 def _lock_instance(
     desired: AssignmentInputs, api: Api, engine: Engine, deadline: Deadline, *, formed: bool
 ) -> Generator[UpdateContext]:
-    """Hold the instance's Lease, and provide the context of the update. Refuses a lost instance as `update` says."""
+    """Hold the instance's Lease, and provide the context of the update.
+
+    Raises ChangeRefusedError if the instance was lost, and would be recreated without its data.
+    """
     ref = desired.ref
     discovery = WatchedDiscovery(api, ref.namespace, ref.instance, desired.port)
     with closing(discovery), ExitStack() as cleanup:
@@ -98,6 +101,7 @@ def _lock_instance(
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, ref.namespace, ref.instance)
         if has_never_had_data(previous, formed=formed):
+            # If Pulumi's state records a formed instance, that one was lost, and this update starts a new one.
             check_first_contents(desired, api, engine, is_lost=formed)
             formed = False
         recorder = EventRecorder(api, ref.namespace, ref.instance, discovery.workloads())

@@ -65,6 +65,7 @@ class SpecOverrides:
         if not self.temporary_replicas:
             return desired
         replicas = desired.replicas + self.temporary_replicas
+        # `has_temporary_replica` marks only the one that a shard without replicas requires, and not an extra copy.
         return replace(
             desired,
             replicas=replicas,

@@ -255,7 +255,8 @@ def _with_rest_of_batch(
     would split the batch, and add a round of waiting.
     """
     skipped = {member.shard for member in unhealthy}
-    # `unhealthy` can lack such shards: the reconcile plan reports `cluster_state:fail` only if nothing else is wrong.
+    # Also skip a shard that reports `cluster_state:fail`. It may be missing from `unhealthy`, because the reconcile
+    # plan reports that state only if nothing else is wrong.
     skipped |= {entry.shard.index for entry in queue if entry.shard.reports_cluster_down}
     others = (entry for entry in queue if entry.shard.index not in skipped and _is_partly_updated(instance, entry))
     return (*unhealthy, *_next_replicas(others))[:size]
