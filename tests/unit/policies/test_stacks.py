@@ -284,8 +284,10 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
         _set("exporter.args", ["-ping-on-connect", "--disable-scrape-endpoint=0", "-namespace", "$(REDIS_PASSWORD)"]),
         "approved-patches",
         "StatefulSet",
-        "changes: metrics-exporter:arg:$(REDIS_PASSWORD), metrics-exporter:arg:disable-scrape-endpoint, "
-        "metrics-exporter:env:REDIS_EXPORTER_WEB_LISTEN_ADDRESS\n",
+        (
+            "changes: metrics-exporter:arg:$(REDIS_PASSWORD), metrics-exporter:arg:disable-scrape-endpoint, "
+            "metrics-exporter:env:REDIS_EXPORTER_WEB_LISTEN_ADDRESS\n"
+        ),
     ),
     "no TLS": (_without_tls, "tls", "StatefulSet", "TLS is disabled"),
     "a shared certificate": (_shared_certificate, "tls-secret-not-shared", "StatefulSet", "TLS Secret shared"),
