@@ -67,7 +67,7 @@ def test_loss_belongs_to_the_first_step_that_lacks_the_write(found_before: set[i
 
 
 @pytest.mark.parametrize(
-    ("spared", "gap_s", "expected"), [([], 15, []), ([], 25, [Rule.PROGRESS]), ([FAILOVER], 15, [Rule.PROGRESS])]
+    ("spared", "gap_s", "expected"), [([], 30, []), ([], 40, [Rule.PROGRESS]), ([FAILOVER], 15, [Rule.PROGRESS])]
 )
 def test_write_gap_on_two_nodes(spared: list[str], gap_s: int, expected: list[Rule]) -> None:
     history = steady(Action.POWER_LOSS)
