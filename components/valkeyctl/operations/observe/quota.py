@@ -96,7 +96,11 @@ class ClaimChange(NamedTuple):
 def find_shortfall(
     limits: Iterable[QuotaLimit], pods: Sequence[PodChange], claims: Sequence[ClaimChange] = ()
 ) -> Shortfall | None:
-    """Return the first limit that would reject a Pod or a PVC of these changes, or None. Pure."""
+    """Return the first quota that would reject a Pod or a PVC of these changes, or None. Pure.
+
+    The cause names each limit of that quota that is too low.
+    """
+    causes: dict[str, list[str]] = {}
     for limit in limits:
         growth = sum(change.growth(limit) for change in (*pods, *claims))
         # A quota that was lowered below its usage also rejects a successor that is no larger than the old Pod.
@@ -104,8 +108,11 @@ def find_shortfall(
         needed = limit.used + growth
         if (growth > 0 or limits_successors) and needed > quantity(limit.hard):
             cause = f"the namespace needs {_describe_amount(needed, limit.key)}, and the quota allows {limit.hard}"
-            return Shortfall(limit.quota, cause)
-    return None
+            causes.setdefault(limit.quota, []).append(cause)
+    if not causes:
+        return None
+    quota = next(iter(causes))
+    return Shortfall(quota, "; ".join(causes[quota]))
 
 
 def _describe_amount(amount: Fraction, key: str) -> str:

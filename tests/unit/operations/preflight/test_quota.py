@@ -137,6 +137,15 @@ def test_two_added_pods_need_room(fake: FakeApi, deployed: Object, changes: Obje
         refuse_growth_beyond_quota(change(deployed, deployed | changes))
 
 
+def test_refusal_names_every_limit_that_is_too_low(fake: FakeApi, deployed: Object) -> None:
+    full = {"pods": "5", "limits.memory": "500Mi"}
+    fake.put(f"{NAMESPACE}/resourcequotas/team", {"spec": {}, "status": {"hard": full, "used": full}})
+    with pytest.raises(ChangeRefusedError) as refusal:
+        refuse_growth_beyond_quota(change(deployed, deployed | {"replicas": 3}))
+    assert "7 pods" in refusal.value.cause
+    assert "700Mi of limits.memory" in refusal.value.cause
+
+
 def test_standalone_sentinels_need_room(fake: FakeApi, deployed: Object) -> None:
     name = deployed["sentinels"]["set"]
     olds = props(fake, architecture="sentinel", instance=name, replicas=3, pod_templates=templates(name))
