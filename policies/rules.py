@@ -332,8 +332,8 @@ RULES: tuple[Rule, ...] = (
         valkey_only=True,
         limitations="Pods that the Valkey components did not create, what webhooks or Pulumi transforms change, and "
         "what an added container runs. It shares the Pod's network, so restrict its image with `approved-registries`. "
-        "Neither are the PVCs that it mounts, which Secret has the exporter's password, or directives in `config`, "
-        "such as `maxmemory-clients`",
+        "The rule also ignores the PVCs that an added container mounts, the name of the exporter's Secret, and "
+        "directives in `config`, such as `maxmemory-clients`",
     ),
     Rule(
         "agent-writes-limited",

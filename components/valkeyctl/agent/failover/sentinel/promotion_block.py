@@ -94,7 +94,7 @@ class PromotionBlock:
             return Primary.UNKNOWN
 
     def _read_state(self, primary: Member, responding: PeerStatuses) -> Primary:
-        """Read the state of a primary whose agent is unreachable from the API server. Raises KubeError."""
+        """Query the API server for the state of a primary whose agent does not respond. Raises KubeError."""
         env = self._local.environment
         api = self._local.api().with_timeout(API_TIMEOUT_S)
         pod = api.find(path_of("v1", "pods", env.namespace, pod_name(env.instance, primary)))
