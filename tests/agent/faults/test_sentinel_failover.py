@@ -65,6 +65,14 @@ def test_prestop_does_not_restore_monitoring_of_destroyed_instance() -> None:
         assert sentinels.query().monitoring == {}
 
 
+def test_agents_restore_monitoring_that_ended_before_they_saw_the_primary_confirmed() -> None:
+    with sentinel_group("9.1") as (pods, sentinels):
+        pods.pods[FIRST].kill_agent()
+        sentinels.execute_on_all("SENTINEL REMOVE", NAME)
+        pods.pods[FIRST].start_agent()
+        eventually(lambda: sentinels.agreed_primary() == FIRST and pods.settled(FIRST), pods, 30)
+
+
 @pytest.mark.parametrize(("persistent", "state_lost"), [(True, True), (True, False), (False, False)])
 def test_group_recovers_from_restart_of_all_pods_and_sentinels(
     version: str, *, persistent: bool, state_lost: bool

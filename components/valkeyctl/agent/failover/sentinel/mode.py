@@ -246,11 +246,20 @@ class SentinelMode(FailoverMode):
         if quorum is not None:
             if settled:
                 self.problems = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
+            elif self._needs_monitors(quorum):
+                self.problems = tuple(self._find_problems(quorum))
             self._demote_if_replaced(quorum)
         self._is_successor = not settled and self._succeeds_exited_primary(self.sentinels.quorum)
         if not settled and self.primary == self._env.member:
             self._local.monitor.request_poll()  # The next poll updates the EndpointSlices.
         return SLOW_POLL_S if steady else FAST_POLL_S
+
+    def _needs_monitors(self, quorum: SentinelQuorum) -> bool:
+        """Return whether the Sentinels cannot confirm any primary until a reconcile makes them monitor the group."""
+        desired = self._desired.current
+        is_formed = desired is not None and desired.formed
+        some_lack_monitor = len(quorum.monitoring) < len(quorum.replies)
+        return is_formed and some_lack_monitor and not quorum.has_majority
 
     def _succeeds_exited_primary(self, quorum: SentinelQuorum) -> bool:
         """Return whether a Sentinel has selected the local server to replace a primary that has exited."""

@@ -15,6 +15,7 @@ from valkeyctl.agent.failover.sentinel import mode as sentinel
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
@@ -124,3 +125,29 @@ def test_only_a_broken_link_makes_a_replica_query_the_sentinels_rapidly(
         mode._step_as_replica(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode()))
         clock.sleep(0.125)
     assert mode.sentinels.query.call_count == queries
+
+
+@pytest.mark.parametrize(
+    ("primaries", "formed", "problems"),
+    [
+        pytest.param((None, None, None), True, 3, id="no monitor"),
+        pytest.param(("me", None, None), True, 2, id="one monitor"),
+        pytest.param((None, None, None), False, 0, id="new instance"),
+        pytest.param((), True, 0, id="partition"),
+        pytest.param(("other", "other", None), True, 0, id="failover"),
+    ],
+)
+def test_unconfirmed_primary_reports_missing_monitors(
+    primaries: tuple[str | None, ...], problems: int, *, formed: bool
+) -> None:
+    """An update that is killed after it has promoted a primary can leave the Sentinels without a monitor."""
+    local = Mock(environment=Mock(member=ME))
+    current = Mock(formed=formed, sentinel_config=Mock(addresses=[Address(f"s{number}") for number in range(3)]))
+    desired = Mock(current=current, member_at={"me": ME, "other": SECOND}.get)
+    mode = SentinelMode(local, Mock(), Mock(desired=desired))
+    mode.sentinels.quorum = quorum_from(*map(reply, primaries))
+    mode.sentinels.query = lambda: mode.sentinels.quorum
+    local.monitor.state = ServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=b"role:master")
+    mode._step_as_primary(local.monitor.state)
+    assert len(mode.problems) == problems
+    assert all("does not monitor" in problem for problem in mode.problems)
