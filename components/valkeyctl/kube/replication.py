@@ -63,6 +63,11 @@ class ReplicationObservation:
         return plan(self.spec, self.view)
 
     @property
+    def has_outdated_endpoints(self) -> bool:
+        """Whether the EndpointSlices differ from the observed roles."""
+        return any(item.type == ENDPOINTS and item.status is Status.FALSE for item in self.report.conditions)
+
+    @property
     def sentinel_plan(self) -> Plan[SentinelAction]:
         """The next steps for the Sentinels."""
         return Done() if self.sentinels is None else plan_sentinels(self.sentinels.spec, self.sentinels.view)

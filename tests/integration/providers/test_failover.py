@@ -32,6 +32,7 @@ from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.endpointslices import desired_endpoints, write_endpoints
 from valkeyctl.kube.labels import INSTANCE_LABEL
 from valkeyctl.kube.records.desired_state import published_release
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
@@ -39,7 +40,7 @@ from valkeyctl.operations.observe import release
 from valkeyctl.operations.steps.primary.switchover import SwitchoverStrategy
 from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.operations.steps.rollout import canary
-from valkeyctl.operations.steps.updater import UpdateContext
+from valkeyctl.operations.steps.updater import UpdateContext, UpdateResult
 from valkeyctl.operations.topology import replication as replication_topology
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.version import VERSION
@@ -349,3 +350,19 @@ def test_empty_restart_fails_only_its_own_update_and_only_without_consent(
         assert env.update()["phase"] == "Ready"
         assert "DATA LOSS: a primary restarted empty" in capsys.readouterr().err
         assert not json.loads(fake.objects[STATUS]["data"]["contents.s1"])["hasKeys"], "a removed shard has no keys"
+
+
+def test_update_corrects_endpoints_that_became_outdated_after_its_reconcile(
+    env: GroupEnv, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The Pod of a removed replica may still be listed when the reconcile writes the EndpointSlices."""
+    finish = replication_topology.ReplicationUpdater.finish
+
+    def finish_with_wrong_readers(updater: replication_topology.ReplicationUpdater) -> UpdateResult:
+        session = updater.session
+        write_endpoints(session.api, "valkey", "sessions", desired_endpoints(session.discovery()[FIRST], []))
+        return finish(updater)
+
+    monkeypatch.setattr(replication_topology.ReplicationUpdater, "finish", finish_with_wrong_readers)
+    assert env.create()["phase"] == "Ready"
+    assert env.endpoint_pods("ro") == ("sessions-s0-1", "sessions-s0-2")

@@ -121,9 +121,7 @@ class ReplicationTopology(Topology):
             *lines_of(observed.sentinel_plan),
             *map(PlanLine, pods.repairs),
         )
-        if any(
-            item.type == "EndpointsSynced" and item.reason == "EndpointsOutdated" for item in observed.report.conditions
-        ):
+        if observed.has_outdated_endpoints:
             todo = (*todo, PlanLine("update the EndpointSlices to match the current roles"))
         elif are_zone_hints_outdated(session, status.zones if status else {}):
             todo = (*todo, PlanLine("update the zone hints of the replicas' EndpointSlice"))
@@ -472,6 +470,9 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         observed = self._observe()
         if observed.report.phase is not Phase.READY:
             for _ in Poll("the instance to be Ready", FINAL_OBSERVATION_TIMEOUT_S, SLOW_POLL_S):
+                if observed.has_outdated_endpoints:  # A removed replica may have stopped only after the last write.
+                    updater = EndpointUpdater(self.session.api, self._ref.namespace, self._ref.instance, self._context)
+                    updater.update(observed.spec, observed.view)
                 observed = self._observe()
                 if observed.report.phase is Phase.READY:
                     break
