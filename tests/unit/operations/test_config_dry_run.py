@@ -39,6 +39,15 @@ def test_dry_run_is_skipped_without_permission_to_create_jobs(fake: FakeApi) -> 
     assert "jobs" in dry_run(fake).skip_reason
 
 
+def test_skipped_dry_run_names_the_quota_that_rejects_its_pod(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.operations.steps.config.dry_run.DRY_RUN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("secrets.token_hex", lambda _size: "abc")
+    job = {"kind": "Job", "name": "sessions-dry-run-abc"}
+    event = {"involvedObject": job, "reason": "FailedCreate", "message": "exceeded quota: team"}
+    fake.put("/api/v1/namespaces/valkey/events/rejected", event)
+    assert "exceeded quota: team" in dry_run(fake).skip_reason
+
+
 def pending(*containers: Any, **more: Any) -> Object:
     return {"phase": "Pending", "containerStatuses": list(containers), **more}
 

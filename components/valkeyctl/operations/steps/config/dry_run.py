@@ -24,7 +24,7 @@ from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_state_of
+from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, creation_error, exit_message_of, pod_state_of
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.instance import StartInputs
@@ -216,6 +216,8 @@ def run_dry_run_job(inputs: PreflightInputs, image: str, text: str, acl: str, op
             for _, pod in follow_job(inputs.api, job, poll, is_temporary=True):
                 if pod is not None and (outcome := outcome_of(pod)) is not None:
                     return outcome
+            if pod is None and (cause := creation_error(inputs.api, inputs.namespace, "Job", job["metadata"]["name"])):
+                return DryRunResult(skip_reason=cause)
     except KubeError as error:
         return DryRunResult(skip_reason=error.problem)
     reason = "the dry-run Job created no Pod" if pod is None else "the dry-run Pod did not start"
