@@ -23,7 +23,7 @@ from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.role_labels import RoleLabels
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink, info_fields
-from valkeyctl.agent.server.state import ServerState, in_sync_replicas
+from valkeyctl.agent.server.state import MAX_REPLICA_LAG_S, ServerState, in_sync_replicas
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -155,11 +155,6 @@ RETRY_S = 1.0
 POLL_TIMEOUT_S = 0.5
 ROUTE_TEST_TIMEOUT_S = 0.2
 SELECT_ATTEMPTS = 3
-MAX_REPLICA_LAG_S = 10.0
-"""Seconds without an acknowledgment after which a replica gets no more read traffic.
-
-Replicas acknowledge once a second, but a primary keeps listing a replica on a lost machine for a minute.
-"""
 
 
 class ClientRouter(Routing):

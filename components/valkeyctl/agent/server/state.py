@@ -167,6 +167,13 @@ class ServerState(ServerInfo):
         return self.is_replica and self.priority != 0
 
 
+MAX_REPLICA_LAG_S = 10.0
+"""Seconds without an acknowledgment after which a replica gets no more read traffic.
+
+Replicas acknowledge once a second, but a primary keeps listing a replica on a lost machine for a minute.
+"""
+
+
 def in_sync_replicas(
     state: ServerState, member_at: Callable[[str], Member | None], *, max_lag_s: float = math.inf
 ) -> dict[Member, ListedReplica]:

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from valkeyctl.agent.peers.dns import Location
+from valkeyctl.agent.server.state import MAX_REPLICA_LAG_S
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import majority
 from valkeyctl.kube.records.desired_state import SentinelConfig
@@ -25,8 +26,8 @@ MIN_DOWN_AFTER_MS = 5000
 """The shortest `down-after-milliseconds` within which a replica can detect its isolation and block its promotion."""
 FAILOVER_S = 25.0
 """Seconds that the Sentinels may need for a failover after `down-after-milliseconds`, including one split vote."""
-REROUTING_S = 15.0
-"""Seconds within which a serving primary removes a lost replica from `-ro`. Its agent starts to do so after 10 s."""
+REROUTING_S = MAX_REPLICA_LAG_S + 5.0
+"""Seconds within which a serving primary removes a lost replica from `-ro`."""
 CONFIRMED_AFTER_S = 3.0
 """Seconds for which the cause of a block must last to count as a partition. A shorter one may be one failed request."""
 RELEASE_AFTER_S = 10.0
