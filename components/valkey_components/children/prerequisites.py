@@ -24,6 +24,7 @@ from valkeyctl.kube.labels import (
     bootstrap_name,
     external_service_name,
     job_status_name,
+    verify_name,
 )
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.inputs.instance import TlsInputs
@@ -188,7 +189,7 @@ def create_jobs(
     for name, spec in servers.cron_jobs().items():
         is_bootstrap = name == bootstrap_name(servers.instance)
         factory = children.unprotected() if is_bootstrap else children
-        has_schedule = not is_bootstrap and args.backup is not None and "schedule" in args.backup.model_fields_set
+        has_schedule = name in _scheduled_cron_jobs(servers)
         options = factory.object_options(*shared, *secrets)
         cron_job = kubernetes.batch.v1.CronJob(
             children.names.of(name),
@@ -223,6 +224,16 @@ def _create_backup_claim(children: Children, servers: Servers[Args]) -> list[pul
     metadata = servers.identity.metadata(backup_name(servers.instance), annotations=NO_WAIT)
     metadata["labels"] = job_labels(servers.identity)
     return [children.backup_claim(metadata, claim_spec(pvc, servers.derive))]
+
+
+def _scheduled_cron_jobs(servers: Servers[Args]) -> list[str]:
+    """Return the names of the CronJobs that have a schedule, and whose status therefore keeps changing."""
+    backup = servers.args.backup
+    if backup is None:
+        return []
+    # The values may be Outputs, so only the presence of the keys is known here.
+    keys = {backup_name(servers.instance): "schedule", verify_name(servers.instance): "verify"}
+    return [name for name, key in keys.items() if key in backup.model_fields_set]
 
 
 def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
