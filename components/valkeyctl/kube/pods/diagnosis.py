@@ -326,7 +326,7 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
 def _creation_advice(state: PodState) -> Iterator[str]:
     rejection = rejection_of(state.message)
     if rejection is Rejection.QUOTA_FULL:
-        yield f"raise the quota (`kubectl -n {state.namespace} describe quota`), or lower `resources`"
+        yield f"raise the quota (`kubectl -n {state.namespace} describe quota`), or ask for fewer or smaller Pods"
     elif rejection is Rejection.NO_PRIORITY_CLASS:
         yield "create the PriorityClass, or correct `scheduling.priorityClassName`"
     elif advice := quota_advice(state.message):
