@@ -41,6 +41,7 @@ from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
+from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ServerView
@@ -541,6 +542,7 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
         recorded=recorded_primary(status),
     )
     pods, zones = _with_nodes(discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(access)])
+    placement = Placement({pod.member: pod.node for pod in pods if pod.node}, zones)
     return _Observation(
         observed.report,
         pods,
@@ -549,7 +551,7 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
         (*lines_of(observed.plan), *lines_of(observed.sentinel_plan)),
         replication_rows(observed, pods, zones),
         sentinel_rows(observed, pods, zones),
-        partition_advice(observed.view, pods, uses_lease=uses_lease),
+        partition_advice(observed.view, placement, uses_lease=uses_lease),
     )
 
 

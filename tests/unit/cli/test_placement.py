@@ -69,12 +69,18 @@ def test_status_prints_the_eviction() -> None:
 
 
 @pytest.mark.parametrize(
-    ("nodes", "online", "lag_s", "explained"),
-    [("abb", True, 20, True), ("abc", True, 20, False), ("abb", True, 1, False), ("abb", False, 20, False)],
-    ids=["one node is cut off", "a failover follows", "healthy", "full sync"],
+    ("nodes", "online", "lag_s", "named"),
+    [
+        pytest.param("abb", True, 20, "on node b", id="one node is cut off"),
+        pytest.param("acd", True, 20, "in zone west", id="one zone is cut off"),
+        pytest.param("abc", True, 20, "", id="a failover follows"),
+        pytest.param("abb", True, 1, "", id="healthy"),
+        pytest.param("abb", False, 20, "", id="full sync"),
+    ],
 )
-def test_status_explains_why_a_primary_stays(nodes: str, lag_s: int, *, online: bool, explained: bool) -> None:
+def test_status_explains_why_a_primary_stays(nodes: str, lag_s: int, named: str, *, online: bool) -> None:
     listed = tuple(ListedReplica(name(member), online, 1, lag_s) for member in (B, C))
     view = change(formed().view(), A, replicas=listed)
-    pods = [PodState(member, f"t-{member}", "Running", node) for member, node in nodes_of(nodes).items()]
-    assert ["node b" in line for line in partition_advice(view, pods, uses_lease=True)] == ([True] if explained else [])
+    placement = Placement(nodes_of(nodes), {"a": "east", "b": "east", "c": "west", "d": "west"})
+    advice = partition_advice(view, placement, uses_lease=True)
+    assert [named in line for line in advice] == ([True] if named else [])

@@ -13,6 +13,7 @@ from valkeyctl.agent.peers.dns import DnsCache
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.replication.clients import NO_ROUTING
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import REPLICA
@@ -58,14 +59,17 @@ class ReplicationGroup:
         return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
 
     @property
-    def kubernetes_nodes(self) -> Mapping[Member, str]:
-        """Return the Kubernetes node of each member, as the API server last reported it. Omits unknown ones."""
+    def placement(self) -> Placement:
+        """Return the members' Kubernetes nodes and zones, as the API server last reported them. Omits unknown ones."""
         nodes: dict[Member, str] = {}
+        zones: dict[str, str] = {}
         for host, location in self.dns.locations.items():
             member = self._local.environment.member_of(host)
             if member is not None and location.node:
                 nodes[member] = location.node
-        return nodes
+            if location.zone:
+                zones[location.node] = location.zone
+        return Placement(nodes, zones)
 
     def peer_statuses(self) -> Mapping[Member, MemberStatus]:
         """Query the other members in the spec, and return the statuses of those that respond."""

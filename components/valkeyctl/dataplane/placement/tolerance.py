@@ -45,6 +45,21 @@ class Placement:
         """Whether the Pods are known to run in several zones. Otherwise, no placement could survive a zone's loss."""
         return len({self.zones[node] for node in self.nodes.values() if node in self.zones}) > 1
 
+    def zone_of(self, member: Member) -> str:
+        """Return the zone of a member's node, or "" if it is unknown."""
+        return self.zones.get(self.nodes.get(member, ""), "")
+
+    def are_in_one_other_zone(self, members: Collection[Member], primary: Member) -> bool:
+        """Return whether all `members` are known to share one zone, and `primary` to run in another.
+
+        Such members still reach each other when their zone loses the Pod network. They cannot distinguish that from
+        a fault on the primary's side, so they count as one witness (ADR 15).
+        """
+        zones = {self.zone_of(member) for member in members}
+        primary_zone = self.zone_of(primary)
+        are_known = "" not in {*zones, primary_zone}
+        return are_known and len(zones) == 1 and primary_zone not in zones
+
     def critical_domains(self, members: Collection[Member], needed: int = 0) -> list[tuple[str, int]]:
         """Return the fullest node and then the fullest zone, each if its loss leaves fewer than `needed` of `members`.
 

@@ -289,7 +289,7 @@ class LeaseController(Routing):
                 in_sync_at=self._now() if self._in_sync_at is None else self._in_sync_at,
                 upstream_io_at=self._upstream_io_at,
                 min_replicas=state.min_replicas,
-                kubernetes_nodes=self._group.kubernetes_nodes,
+                placement=self._group.placement,
                 acked_at=self._acked_at,
                 queried_by_at=self._queried_by_at.copy(),
                 lease_write_in_flight=client.busy,

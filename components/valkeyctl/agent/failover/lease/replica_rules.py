@@ -25,6 +25,7 @@ from valkeyctl.agent.failover.lease.state import (
 from valkeyctl.agent.member_status import PING_S, LeaseSection
 from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
 
@@ -309,7 +310,7 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     reach it either. To the holder, this looks the same as dead replicas. So the replicas must report it (ADR 0015).
 
     Only the best candidate reports, and only if `replicas_for_role` other replicas are cut off with it. Together, they
-    must run on at least two Kubernetes nodes. Every renewal removes the report, so a report is never stale.
+    must count as more than one witness. Every renewal removes the report, so a report is never stale.
     """
     if state.unreachable_s < PARTITION_AFTER_S or lease.holder is None or lease.previous_holder is not None:
         return Idle()
@@ -322,19 +323,19 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     others_agree = len(others) >= state.replicas_for_role and all(status.is_disconnected for status in others)
     if reaches_holder or not others_agree:
         return Idle()
-    if not _are_on_several_nodes(state, [state.own, *others]):
-        return Idle("not reporting a partition: no replica on another Kubernetes node confirms it")
+    witnesses = [replica.member for replica in (state.own, *others)]
+    if not _are_independent(witnesses, lease.holder.member, state.placement):
+        return Idle("not reporting a partition: the fault may be in the replicas' own Kubernetes node or zone")
     last_spec = replace(spec, last_primary=lease.holder.member.ordinal)
     best = elect_primary(last_spec, {**state.peers, state.me.member: state.own}, state.endpoint_of).winner
     return ReportPartition(PARTITION_REPORTED) if best == state.me.member else Idle()
 
 
-def _are_on_several_nodes(state: LeaseState, replicas: list[LeaseSection]) -> bool:
-    """Return whether the replicas are known to run on more than one Kubernetes node.
+def _are_independent(replicas: list[Member], primary: Member, placement: Placement) -> bool:
+    """Return whether the replicas are known to run on several Kubernetes nodes, and do not share another zone.
 
-    Pods on one node still reach each other when that node loses its Pod network. If only they miss the primary, the
-    fault may be on their side. A failover would then discard the primary's writes, and no client could write afterward.
+    Pods on one node or in one zone still reach each other when it loses its Pod network. If only they miss the primary,
+    the fault may be on their side. A failover would then discard the primary's writes, and cut off its clients.
     """
-    known = state.kubernetes_nodes
-    nodes = {known[replica.member] for replica in replicas if replica.member in known}
-    return len(nodes) > 1
+    nodes = {placement.nodes[replica] for replica in replicas if replica in placement.nodes}
+    return len(nodes) > 1 and not placement.are_in_one_other_zone(replicas, primary)

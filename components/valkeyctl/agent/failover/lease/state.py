@@ -15,6 +15,7 @@ from valkeyctl.agent.failover.lease.fencing import (
 from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.dataplane.info import StillLoadingError, is_database, is_replica_entry
 from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView, server_view
 from valkeyctl.dataplane.replication.state import ReplicationState
@@ -169,7 +170,7 @@ class LeaseState:
         in_sync_at: When the local server last had current data, as the primary or as a replica linked to it.
         upstream_io_at: When the local server last received data from its primary, or was a primary itself.
         min_replicas: The local server's `min-replicas-to-write`.
-        kubernetes_nodes: The Kubernetes node of each member, where that is known.
+        placement: The Kubernetes node and zone of each member, where they are known.
         acked_at: When each replica last acknowledged its offset to the local server.
         queried_by_at: When each peer's last request reached this agent.
         lease_write_in_flight: Whether a write of the Lease is in flight.
@@ -207,7 +208,7 @@ class LeaseState:
     in_sync_at: float = float("inf")
     upstream_io_at: float = float("inf")
     min_replicas: int = 0
-    kubernetes_nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
+    placement: Placement = field(default_factory=Placement)
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     queried_by_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     lease_write_in_flight: bool = False

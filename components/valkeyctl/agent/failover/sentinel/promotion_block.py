@@ -100,7 +100,7 @@ class PromotionBlock:
         pod = api.find(path_of("v1", "pods", env.namespace, pod_name(env.instance, primary)))
         if pod is None or not is_ready(pod):
             return Primary.DOWN
-        if not is_only_witness(env.member, primary, responding, self._group.kubernetes_nodes):
+        if not is_only_witness(env.member, primary, responding, self._group.placement):
             return Primary.READY
         own_slice = api.find(slice_path(env.namespace, reader_slice_name(env.instance, env.member)))
         return Primary.SILENT if env.pod in pods_in(own_slice or {}) else Primary.REROUTED

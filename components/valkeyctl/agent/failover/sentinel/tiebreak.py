@@ -19,6 +19,7 @@ from enum import Enum, auto
 from valkeyctl.agent.peers.dns import Location
 from valkeyctl.agent.server.state import MAX_REPLICA_LAG_S
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.sentinel.model import majority
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
@@ -57,12 +58,14 @@ def uses_tiebreaker(sentinels: SentinelConfig, locations: Mapping[str, Location]
     return max(counts, default=0) + unknown >= votes_for_failover(sentinels)
 
 
-def is_only_witness(own: Member, primary: Member, responding: Collection[Member], nodes: Mapping[Member, str]) -> bool:
-    """Return whether a fault in the network of this replica's Kubernetes node could be why the primary is unreachable.
+def is_only_witness(own: Member, primary: Member, responding: Collection[Member], placement: Placement) -> bool:
+    """Return whether a network fault of this replica's Kubernetes node or zone could explain an unreachable primary.
 
-    That is the case if the primary runs on another node, and none of the `responding` members does. `nodes` has each
-    member's node.
+    That is the case if the primary runs on another node or in another zone, and none of the `responding` members does.
     """
+    if placement.are_in_one_other_zone([own, *responding], primary):
+        return True
+    nodes = placement.nodes
     own_node = nodes.get(own)
     primary_is_remote = nodes.get(primary) != own_node
     reaches_another_node = any(nodes.get(member, own_node) != own_node for member in responding)

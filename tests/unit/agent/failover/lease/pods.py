@@ -21,6 +21,7 @@ from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.clients import NO_ROUTING
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -243,8 +244,8 @@ class Pod:
         return self.world.spec
 
     @property
-    def kubernetes_nodes(self) -> Mapping[Member, str]:
-        return self.world.nodes
+    def placement(self) -> Placement:
+        return Placement(self.world.nodes, self.world.zones)
 
     @property
     def loaded(self) -> DataState:

@@ -83,10 +83,15 @@ def test_primary_partitioned_from_replicas_releases_lease(min_replicas: int, max
         assert lost <= set(range(cut_at, cut_at + round(max_lost_s / TICK_S) + 1))
 
 
-@pytest.mark.parametrize("nodes", [{ONE: "b", TWO: "b"}, {ONE: "b"}], ids=["one node", "an unknown node"])
-def test_replicas_on_one_node_do_not_replace_a_primary_that_renews(world: World, nodes: dict[Member, str]) -> None:
-    """Their node has lost the Pod network, but not the API server."""
+@pytest.mark.parametrize(
+    "nodes",
+    [{ONE: "b", TWO: "b"}, {ONE: "b"}, {ONE: "b", TWO: "c"}],
+    ids=["one node", "an unknown node", "one zone"],
+)
+def test_one_witness_does_not_replace_a_primary_that_renews(world: World, nodes: dict[Member, str]) -> None:
+    """The replicas' node or zone has lost the Pod network, but not the API server."""
     world.nodes = {ZERO: "a", **nodes}
+    world.zones = {"a": "east", "b": "west", "c": "west"}
     world.longest_gap_s = 0.0
     world.cut_off(ZERO)
     world.run(3 * DURATION_S)
@@ -94,6 +99,18 @@ def test_replicas_on_one_node_do_not_replace_a_primary_that_renews(world: World,
     world.run(5.0)
     assert (world.primary, world.longest_gap_s) == (ZERO, 0.0), world.logs()
     assert world.settled(), world.logs()
+
+
+@pytest.mark.parametrize(
+    "zones",
+    ["east east east", "east east west", "east north west", "east west", ""],
+    ids=["a single zone", "one in the primary's zone", "three zones", "an unknown zone", "no zones"],
+)
+def test_two_witnesses_replace_a_primary_that_renews(world: World, zones: str) -> None:
+    world.zones = dict(zip(world.nodes.values(), zones.split(), strict=False))
+    world.cut_off(ZERO)
+    world.run(3 * DURATION_S)
+    assert world.primary in (ONE, TWO), world.logs()
 
 
 def test_replicas_on_one_node_replace_a_primary_whose_lease_expires(world: World) -> None:

@@ -69,6 +69,7 @@ class World:
         self.spec = ReplicationSpec("t", members - 1, formed=True, persistent=persistent)
         self.persistent = persistent
         self.nodes = {member: f"node{member.ordinal}" for member in self.spec.members}
+        self.zones: dict[str, str] = {}
         self.desired_state = group_state("o", "t", "replica", members - 1, automatic_failover_s=DURATION_S)
         self.lease: dict[str, Any] = {
             "metadata": {"name": "t-primary", "uid": "1", "resourceVersion": "1", "annotations": {}},

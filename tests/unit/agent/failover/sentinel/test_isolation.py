@@ -16,6 +16,7 @@ from valkeyctl.agent.member_status import MemberStatus, PeerStatuses, ProcessSta
 from valkeyctl.agent.peers.dns import Location
 from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import reader_slice_name
@@ -62,7 +63,8 @@ class Partition:
         sentinels.spec = Mock(addresses=addresses, quorum=self.quorum, down_after_ms=self.down_after_ms)
         group = Mock(desired=desired, peers=FakePeers(lambda: self.agents))
         group.dns.locations = {str(number): Location(node, node[0]) for number, node in enumerate(self.nodes.split())}
-        group.kubernetes_nodes = dict(zip((LOCAL, SECOND, THIRD), self.member_nodes.split(), strict=False))
+        nodes = dict(zip((LOCAL, SECOND, THIRD), self.member_nodes.split(), strict=False))
+        group.placement = Placement(nodes, {node: node[0] for node in nodes.values()})
         return IsolationFence(local, group, sentinels, clock), local, sentinels, clock
 
     def _read(self, path: str, second: int) -> Object | None:
@@ -164,6 +166,14 @@ REPLICA_CASES = {
         range(2, 39),
     ),
     "a replica on a third node is a second witness": (replace(ONLY_WITNESS, member_nodes="a2 a1 a3"), range(32, 50)),
+    "its zone loses the Pod network": (
+        replace(ONLY_WITNESS, nodes="a1 b1 b2", member_nodes="b1 a1 b2", leaves_readers_at=11),
+        range(2, 50),
+    ),
+    "a replica in the primary's zone is a second witness": (
+        replace(ONLY_WITNESS, nodes="a1 b1 b2", member_nodes="b1 a1 a2"),
+        range(32, 50),
+    ),
     "no network separates it from the primary": (replace(ONLY_WITNESS, member_nodes="a2 a2 a2"), range(32, 50)),
     "its node is isolated": (ISOLATED, range(2, 50)),
     "the API server returns first": (replace(ISOLATED, without_api=range(40), primary_is_ready=True), range(2, 50)),
