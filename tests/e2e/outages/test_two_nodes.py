@@ -2,8 +2,7 @@
 
 import time
 from collections import Counter
-from collections.abc import Generator, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
 
 import pytest
 
@@ -14,14 +13,12 @@ from tests.e2e.harness.client import service
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Object, eventually
 from tests.e2e.harness.program import Stack
-from tests.e2e.harness.replication import FAILOVER, REPLICA, STEADY_GAP_MS, ReplicationGroup
+from tests.e2e.harness.replication import FAILOVER, REPLICA, ReplicationGroup
 from tests.e2e.harness.sandbox import Sandbox
-from tests.e2e.platform.platform import local
+from tests.e2e.outages.partitions import assert_primary_outlasts_partition, cut_off, move_primary_off, node_of
 
 pytestmark = pytest.mark.exclusive
 
-#: Longer than the 30 s within which a primary can give way to replicas that report a partition.
-PARTITION_S = 32
 FALLBACK_TIMEOUT_S = 30
 REPLICAS = {REPLICA: 2, FAILOVER: 1}
 
@@ -52,35 +49,12 @@ def group(module_sandbox: Sandbox, stack: Stack, name: str) -> Iterator[Replicat
     client.remove()
 
 
-def node_of(pod: Object) -> str:
-    return pod["spec"]["nodeName"]
-
-
 def node_with_most(pods: Iterable[Object]) -> str:
     return Counter(map(node_of, pods)).most_common(1)[0][0]
 
 
 def sentinel_pods(group: ReplicationGroup) -> list[Object]:
     return group.kube.items("pods", group.namespace, "app.kubernetes.io/name=valkey-sentinel")
-
-
-def move_primary_off(group: ReplicationGroup, node: str) -> None:
-    """Switch over to the only member that does not run on `node`, unless it is the primary."""
-    (target,) = (name for name, pod in group.pods().items() if node_of(pod) != node)
-    if group.primary() != target:
-        group.stack.merge(group.name, switchover={"to": int(target[-1]), "token": "placement"})
-        group.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-
-
-@contextmanager
-def cut_off(node: str, peers: str) -> Generator[None]:
-    """Drop the traffic between `node` and `peers`: `others` for the other nodes, or `all` to include the API server."""
-    number = node.removeprefix("node")
-    try:
-        assert local("cut", number, peers).code == 0
-        yield
-    finally:
-        assert local("heal", number, peers).code == 0
 
 
 @pytest.mark.parametrize("name", [FAILOVER])
@@ -105,17 +79,7 @@ def test_reads_fall_back_to_the_primary_without_most_sentinels(group: Replicatio
 def test_replicas_on_one_node_do_not_replace_the_primary(group: ReplicationGroup) -> None:
     node = node_with_most(sentinel_pods(group) if group.name == FAILOVER else group.pods().values())
     move_primary_off(group, node)
-    primary = group.healed().primary
-
-    with group.writing(max_gap_ms=STEADY_GAP_MS) as records, cut_off(node, "others"):
-        time.sleep(PARTITION_S)
-        status = group.stack.valkeyctl("status", group.name, "--namespace", group.namespace)
-    print(status, [(len(record.acknowledged), record.gap_ms, record.errors) for record in records])  # noqa: T201
-
-    assert group.healed().primary.pod == primary.pod
-    assert group.missing(records) == []
-    assert f"replicas are on node {node}" in " ".join(status.split())
-    assert "set replica-priority" not in status, "`pulumi up` would let the Sentinels promote the replica"
+    assert_primary_outlasts_partition(group, node, f"replicas are on node {node}")
 
 
 @pytest.mark.parametrize("name", [FAILOVER])
