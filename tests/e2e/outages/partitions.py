@@ -3,6 +3,7 @@
 import time
 from collections.abc import Generator
 from contextlib import contextmanager
+from uuid import uuid4
 
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Object
@@ -21,8 +22,10 @@ def move_primary_off(group: ReplicationGroup, *nodes: str) -> None:
     """Switch over to the only member that runs on none of `nodes`, unless it is the primary."""
     (target,) = (name for name, pod in group.pods().items() if node_of(pod) not in nodes)
     if group.primary() != target:
-        group.stack.merge(group.name, switchover={"to": int(target[-1]), "token": "placement"})
+        # A request with the token of an earlier one would count as done.
+        group.stack.merge(group.name, switchover={"to": int(target[-1]), "token": uuid4().hex})
         group.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    assert group.primary() == target
 
 
 @contextmanager
