@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import subprocess
+import os
 import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -237,7 +237,8 @@ def connect_to_member(
         arguments = port_forward_arguments(target, local_port, found.desired.port)
     else:
         arguments = prompt_arguments(target, command or (), terminal=sys.stdin.isatty() and sys.stdout.isatty())
-    raise typer.Exit(subprocess.call([*program, *arguments]))
+    # As a child process, kubectl would keep the port open after a SIGTERM to this one.
+    os.execv(program[0], [*program, *arguments])  # noqa: S606
 
 
 @app.command()

@@ -12,6 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import passwords
 from tests.e2e.harness.program import Stack
@@ -46,6 +48,10 @@ def running(stack: Stack, output: Path, *arguments: str) -> Generator[Callable[[
     ):
         try:
             yield wait_for
+            process.terminate()
+            process.wait(steps.TIMEOUT_S)
+            with pytest.raises(ProcessLookupError):
+                os.killpg(process.pid, 0)  # No child process is left.
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
