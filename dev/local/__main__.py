@@ -72,10 +72,11 @@ def up(
             stack.forget(stack_name or LOCAL_STACK, variables, progress)
         if stack_name is not None:
             stack.up(stack_name, variables, progress)
-            stack.print_status(variables, stack_name)
+            instances = stack.outputs(stack_name, variables)
+            stack.print_status(stack_name, instances, variables)
             if note := next_steps.image_note(available):
                 print(note)
-            print(next_steps.instructions(stack.outputs(stack_name, variables), None))
+            print(next_steps.instructions(instances, None))
 
 
 @app.command()
@@ -190,8 +191,9 @@ def _deploy_to_context(selected: context.Context, stack_name: str, progress: Pro
     context.require_alias(stack_name)
     with _locked_context(selected, progress) as variables:
         stack.up(stack_name, variables, progress)
-        stack.print_status(variables, stack_name)
-        print(next_steps.instructions(stack.outputs(stack_name, variables), selected.name))
+        instances = stack.outputs(stack_name, variables)
+        stack.print_status(stack_name, instances, variables)
+        print(next_steps.instructions(instances, selected.name))
 
 
 @contextmanager

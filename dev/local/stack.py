@@ -58,11 +58,14 @@ def other_stacks(stack: str, backend: Path) -> list[str]:
     return sorted({path.stem for path in (backend / ".pulumi" / "stacks").glob("*/*.json")} - {stack})
 
 
-def print_status(environment: Mapping[str, str], stack: str | None = None) -> None:
-    """Run `valkeyctl status` for one stack, or for all instances. A failure is printed, not raised."""
-    stack_option = ["--stack", stack] if stack else []
-    command = [sys.executable, "-m", "valkeyctl", "status", *stack_option]
-    subprocess.run(command, cwd=CHECKOUT, env=dict(environment), check=False)
+def print_status(stack: str, instances: Mapping[str, Any], environment: Mapping[str, str]) -> None:
+    """Run `valkeyctl status` for the `instances` in the stack's outputs. A failure is printed, not raised.
+
+    On a shared cluster, other namespaces can have stacks of the same name.
+    """
+    for namespace in sorted({instance["namespace"] for instance in instances.values()}):
+        command = [sys.executable, "-m", "valkeyctl", "status", "--stack", stack, "--namespace", namespace]
+        subprocess.run(command, cwd=CHECKOUT, env=dict(environment), check=False)
 
 
 def outputs(stack: str, environment: Mapping[str, str]) -> dict[str, Any]:
