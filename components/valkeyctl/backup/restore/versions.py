@@ -52,7 +52,7 @@ def require_readable(dataset: Dataset, version: str, *, is_relaxed: bool) -> Non
 def downgrade_remedy(running: str, desired: tuple[int, int]) -> str:
     """Return how to get the data of the version `running`, such as "9.1.5", to the older minor version `desired`."""
     keep = f'Set `version: "{minor_version(running)}"` again.'
-    copy = f"To return to {desired[0]}.{desired[1]}, then copy the data to a new instance"
+    copy = f"To return to {desired[0]}.{desired[1]} after that, copy the data to a new instance"
     guide = "See docs/how-to/upgrade.md#return-to-an-older-version."
     if not has_newer_rdb_format(minor_version_tuple(running) or desired, desired):
         return f"{keep} {copy}. {guide}"
