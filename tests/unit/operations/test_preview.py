@@ -14,6 +14,7 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.reconcile.progress import MB, SlotSizes
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.report.lines import (
+    describe_backup_changes,
     describe_config_changes,
     describe_migration,
     describe_sentinel_changes,
@@ -108,6 +109,20 @@ def test_sentinel_settings_are_reported_if_they_change_while_running() -> None:
     assert line == "reconfigure the Sentinels: downAfterMilliseconds 5000 -> 2000"
     for other in (olds, {"sentinel": None}, {**news, "paused": True}):
         assert [*describe_sentinel_changes(assignment(olds), assignment(other))] == []
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        ("s3://a", "", "stop taking backups; those in s3://a are kept"),
+        ("s3://a", "s3://b", "back up to s3://b; the backups in s3://a are kept"),
+        ("", "s3://b", "back up to s3://b"),
+        ("s3://a", "s3://a", ""),
+    ],
+)
+def test_backup_destination_is_reported_if_it_changes(old: str, new: str, expected: str) -> None:
+    lines = describe_backup_changes(assignment({"backup_location": old}), assignment({"backup_location": new}))
+    assert [line.startswith(expected) for line in lines] == ([True] if expected else [])
 
 
 THREE = planned_layout(3)

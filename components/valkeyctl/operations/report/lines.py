@@ -1,4 +1,4 @@
-"""The lines that `pulumi preview` prints about changes to slots, directives and addresses. Pure."""
+"""The lines that `pulumi preview` prints about changes to slots, directives, addresses and backups. Pure."""
 
 from __future__ import annotations
 
@@ -123,6 +123,20 @@ def _announced_addresses(inputs: AssignmentInputs) -> str:
     if access is None or str(Member(0, 0)) not in access.services:
         return "the addresses of the Pods"
     return f"the {access.type} Services" + (f" in {access.domain}" if access.domain else "")
+
+
+def describe_backup_changes(previous: AssignmentInputs, desired: AssignmentInputs) -> Iterator[str]:
+    """Yield a preview line if `backup` is added or removed, or gets another destination."""
+    before = previous.backup_location
+    after = desired.backup_location
+    if before == after:
+        return
+    if not after:
+        yield f"stop taking backups; those in {before} are kept"
+    elif not before:
+        yield f"back up to {after}"
+    else:
+        yield f"back up to {after}; the backups in {before} are kept, but no longer count as `latest` or for retention"
 
 
 def describe_migration(

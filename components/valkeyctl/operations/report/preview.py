@@ -35,6 +35,7 @@ from valkeyctl.operations.plan.model import (
 from valkeyctl.operations.report.change import SpecChange
 from valkeyctl.operations.report.lines import (
     describe_access_changes,
+    describe_backup_changes,
     describe_config_changes,
     describe_migration,
     describe_misplaced_slots,
@@ -104,8 +105,13 @@ def log_source(olds: Props, news: Props, engine: Engine) -> None:
 
 
 def log_changed_inputs(change: SpecChange, engine: Engine) -> None:
-    """Log the changes to the settings, the Sentinels and external access, which need no query."""
-    for describe in (describe_config_changes, describe_sentinel_changes, describe_access_changes):
+    """Log the changes to the settings, the Sentinels, external access and backups, which need no query."""
+    for describe in (
+        describe_config_changes,
+        describe_sentinel_changes,
+        describe_access_changes,
+        describe_backup_changes,
+    ):
         for line in describe(change.old, change.new):
             engine.log_planned(line)
 
