@@ -120,11 +120,12 @@ def _preview_origin(
         found = estimate(api, spec, _creator(api, desired, spec))
     except NewerBackupError:
         raise
+    except NotReadableError as error:
+        log.log_planned(f"{action} (size unknown: {error.problem.rstrip('.')}); {_CHECKED_LATER}")
+        return None
     except ValkeyctlError as error:
-        log.log_planned(
-            f"{action} (size unknown: {error.problem.rstrip('.')}); {_CHECKED_LATER}",
-            warn=not isinstance(error, NotReadableError),
-        )
+        # The cluster may have another network path or identity than the deployer.
+        log.log_planned(f"{action}; this will fail if the same happens in the cluster: {error.message}", warn=True)
         return None
     for warning in found.warnings:
         log.warn(warning)
