@@ -1,22 +1,24 @@
-"""A switchover right after a replica has joined, which can make Valkey loop forever on that replica (ADR 17)."""
+"""A switchover right after a node has joined, which can make Valkey loop forever on that node (ADR 17)."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+
+import pytest
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet, eventually
-from valkeyctl.dataplane.cluster.plan import ClusterPlan
-from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
-from valkeyctl.dataplane.cluster.steps import ClusterSwitchover
-from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import View
-from valkeyctl.operations.steps.rollout.execute import SwitchoverPlanner
+from valkeyctl.dataplane.cluster import reconcile
+from valkeyctl.dataplane.cluster.apply import apply_all
+from valkeyctl.dataplane.cluster.rollout import plan_roles
+from valkeyctl.dataplane.cluster.steps import Action, ClusterSwitchover
+from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.model import Endpoint, Member
 
-SPEC = cluster_helpers.spec_of(1, 2, node_timeout_ms=None, formed=True)
-PRIMARY, TARGET, NEW = SPEC.members
+SPEC = cluster_helpers.spec_of(1, 3, node_timeout_ms=None, formed=True)
+PRIMARY, TARGET, THIRD, NEW = SPEC.members
 DROP_ALL, DROP_NONE = -2, -1
 RECONCILE_TIMEOUT_S = 30
 
@@ -33,15 +35,17 @@ def ping_every(fleet: Fleet, milliseconds: int, *members: Member) -> None:
         fleet.execute(member, "CONFIG", "SET", "cluster-ping-interval", milliseconds)
 
 
-def join_with_wrong_shard_id(fleet: Fleet) -> None:
+def join_with_wrong_shard_id(fleet: Fleet, *, in_shard: bool) -> None:
     """Form the shard, so that `NEW` receives its last message from `TARGET` before the first one from `PRIMARY`."""
     ids = fleet.ids()
     shard_id = str(fleet.execute(PRIMARY, "CLUSTER", "MYSHARDID"))
     fleet.execute(PRIMARY, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     fleet.await_state_ok(PRIMARY)
-    fleet.meet(PRIMARY, TARGET)
-    eventually(lambda: shard_id in entry(fleet, ids[PRIMARY], TARGET))
-    fleet.execute(TARGET, "CLUSTER", "REPLICATE", ids[PRIMARY])
+    for replica in (THIRD, TARGET):
+        fleet.meet(PRIMARY, replica)
+        eventually(lambda replica=replica: shard_id in entry(fleet, ids[PRIMARY], replica))
+        fleet.execute(replica, "CLUSTER", "REPLICATE", ids[PRIMARY])
+    eventually(lambda: ids[PRIMARY] in entry(fleet, ids[THIRD], TARGET))
     fleet.servers[PRIMARY].freeze()
     fleet.meet(NEW, TARGET)
     eventually(lambda: ids[PRIMARY] in entry(fleet, ids[TARGET]))
@@ -49,32 +53,43 @@ def join_with_wrong_shard_id(fleet: Fleet) -> None:
     eventually(lambda: re.search(r" 0 \d{13} \d+ connected", entry(fleet, ids[TARGET])))  # No ping is in flight.
     fleet.servers[PRIMARY].thaw()
     eventually(lambda: shard_id in entry(fleet, ids[PRIMARY]))
-    # `CLUSTER REPLICATE` broadcasts a PONG, which has no reply.
-    fleet.execute(NEW, "CLUSTER", "REPLICATE", ids[PRIMARY])
+    if in_shard:
+        # `CLUSTER REPLICATE` broadcasts a PONG, which has no reply.
+        fleet.execute(NEW, "CLUSTER", "REPLICATE", ids[PRIMARY])
     assert shard_id not in entry(fleet, ids[TARGET])
 
 
-def prepare_switchover(fleet: Fleet) -> None:
-    """Run the rollout's planner until its next step is `CLUSTER FAILOVER`."""
-    planner = SwitchoverPlanner()
+class SwitchoverDueError(Exception):
+    """The reconcile is about to send `CLUSTER FAILOVER`."""
 
-    def plan(spec: Spec, view: View) -> ClusterPlan:
-        planned = planner(spec, view)
-        is_due = isinstance(planned, Steps) and any(isinstance(step, ClusterSwitchover) for step in planned.actions)
-        return Done() if is_due else planned
 
+def prepare_switchover(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reconcile toward a switchover to `TARGET`, and stop before `CLUSTER FAILOVER`."""
+
+    def apply(pool: ConnectionPool, steps: Sequence[Action], endpoints: Mapping[Member, Endpoint]) -> object:
+        if any(isinstance(step, ClusterSwitchover) for step in steps):
+            raise SwitchoverDueError
+        return apply_all(pool, steps, endpoints)
+
+    monkeypatch.setattr(reconcile, "apply_all", apply)
     spec = replace(SPEC, primaries={0: TARGET.ordinal})
-    reconcile_cluster(spec, fleet.directory, fleet.dialer, deadline_s=RECONCILE_TIMEOUT_S, planner=plan)
+    with pytest.raises(SwitchoverDueError):
+        reconcile.reconcile_cluster(
+            spec, fleet.directory, fleet.dialer, deadline_s=RECONCILE_TIMEOUT_S, planner=plan_roles
+        )
 
 
-def test_new_replica_survives_learning_of_the_switchover_from_the_former_primary() -> None:
+@pytest.mark.parametrize("in_shard", [True, False], ids=["a replica of the shard", "another node"])
+def test_new_node_survives_learning_of_the_switchover_from_the_former_primary(
+    monkeypatch: pytest.MonkeyPatch, *, in_shard: bool
+) -> None:
     with Fleet(SPEC, "9.1", {"cluster-node-timeout": "120000", "cluster-ping-interval": "200"}) as fleet:
         fleet.start()
         for member in SPEC.members:
             fleet.execute(member, "DEBUG", "DISABLE-CLUSTER-RANDOM-PING", 1)
         ids = fleet.ids()
-        join_with_wrong_shard_id(fleet)
-        prepare_switchover(fleet)
+        join_with_wrong_shard_id(fleet, in_shard=in_shard)
+        prepare_switchover(fleet, monkeypatch)
 
         fleet.execute(NEW, "DEBUG", "DROP-CLUSTER-PACKET-FILTER", DROP_ALL)
         fleet.execute(TARGET, "CLUSTER", "FAILOVER")
@@ -82,5 +97,5 @@ def test_new_replica_survives_learning_of_the_switchover_from_the_former_primary
         fleet.servers[TARGET].freeze()
         fleet.execute(NEW, "DEBUG", "DROP-CLUSTER-PACKET-FILTER", DROP_NONE)
         fleet.meet(PRIMARY, NEW)
-        eventually(lambda: ids[TARGET] in entry(fleet, ids[NEW]))
+        eventually(lambda: ids[TARGET] in entry(fleet, ids[PRIMARY]))
         assert "0-16383" in entry(fleet, ids[TARGET])

@@ -10,6 +10,7 @@ from valkeyctl.dataplane.cluster.apply import apply_all
 from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, ClusterPlan, plan
 from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, ClientTracker
+from valkeyctl.dataplane.cluster.shard_ids import CandidateAnnouncer
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.slots.large_keys import LargeKeyCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
@@ -93,6 +94,7 @@ class _ClusterReconciler(Reconciler[View, Action]):
     large_keys: LargeKeyCheck
     planner: Callable[[Spec, View], ClusterPlan]
     deadline: Deadline | None
+    _announcer: CandidateAnnouncer = field(default_factory=CandidateAnnouncer)
     _migration: MigrationProgress = field(default_factory=MigrationProgress)
     _started_migrations: set[MigrateSlots] = field(default_factory=set[MigrateSlots])
     _known_failed_jobs: set[str] | None = None
@@ -111,7 +113,8 @@ class _ClusterReconciler(Reconciler[View, Action]):
         return view
 
     def plan(self, view: View) -> ClusterPlan:
-        return self.large_keys.filter_plan(view, self.planner(self.spec, view))
+        planned = self.large_keys.filter_plan(view, self.planner(self.spec, view))
+        return self._announcer.filter_plan(view, planned)
 
     def apply(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
         if any(isinstance(step, MigrateSlots | MigrateKeys) for step in todo):

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.cluster.replicas import (
 )
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.cluster.steps import Action, Announce
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import Member, Spec
@@ -39,26 +39,6 @@ def plan_roles(spec: Spec, view: View) -> ClusterPlan:
     announce_slots(state, shards, builder)
     waits = (*builder.waits, *builder.symptoms)
     return Steps(tuple(builder.actions), waits) if builder.actions or waits else Done()
-
-
-def announce_candidates(spec: Spec, view: View) -> tuple[Action, ...]:
-    """Return a `CLUSTER MEET` from each member of `spec.primaries` to the other replicas of its primary. Pure.
-
-    A node that has just joined can have a wrong shard ID for a replica, until it receives another message from that
-    replica. If the replica is promoted before that, the node can hang (ADR 17). `CLUSTER NODES` does not show shard
-    IDs, so a rollout sends these messages once before every switchover.
-    """
-    state = ClusterState(spec, view)
-    steps: list[Action] = []
-    for shard in decide_shards(state):
-        primary = owner_of(state, shard)
-        if primary is None or shard.index not in spec.primaries:
-            continue
-        candidate = Member(shard.index, spec.primaries[shard.index])
-        replicas = [node.member for node in shard.nodes if node.primary_id == primary.node_id]
-        if candidate in replicas:
-            steps += [Announce(candidate, other) for other in replicas if other != candidate]
-    return tuple(steps)
 
 
 def plan_scale_in(spec: Spec, view: View, *, keep: int) -> ClusterPlan:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Generic, Protocol, TypeVar
 
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.rollout import announce_candidates, defer_migration_until_upgraded, plan_roles
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, Spec
@@ -248,8 +248,6 @@ SWITCHOVER_TIMEOUT_S = 60.0
 """Seconds allowed for one `CLUSTER FAILOVER`, including the wait for an eligible replica."""
 EXTRA_SWITCHOVER_S = 6.0
 """Additional seconds for each further shard. Switchovers run sequentially, and the servers may have to retry one."""
-_ANNOUNCEMENT_S = 0.3
-"""Seconds allowed for a `CLUSTER MEET` to arrive. A node sends it from a timer that runs every 0.1 s."""
 _PLACEMENT_ATTEMPTS = 3
 """Maximum rounds of primary placement in one update, in case Pods are rescheduled in between."""
 _NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does not allow `get` on `nodes`"
@@ -349,13 +347,9 @@ class SwitchoverPlanner:
     """
 
     _stalled_since: float | None = None
-    _has_announced: bool = False
-    _announced_at: float | None = None
 
     def __call__(self, spec: Spec, view: View) -> Plan[Action]:
-        """Return the announcements first, and then the plan of `plan_roles`, or Done if that has stalled."""
-        if announcing := self._announce(spec, view):
-            return announcing
+        """Return the plan of `plan_roles`, or Done if that has stalled."""
         planned = plan_roles(spec, view)
         only_waits = isinstance(planned, Steps) and not planned.actions
         if not only_waits or isinstance(plan(replace(spec, primaries={}, keep_slots=True), view), Done):
@@ -364,19 +358,6 @@ class SwitchoverPlanner:
         now = time.monotonic()
         self._stalled_since = self._stalled_since or now
         return Done() if now - self._stalled_since >= SETTLE_S else planned
-
-    def _announce(self, spec: Spec, view: View) -> Steps[Action] | None:
-        """Return `announce_candidates` once, then a wait until those messages have had time to arrive, then None."""
-        announcements = announce_candidates(spec, view)
-        if not announcements:
-            return None
-        if not self._has_announced:
-            self._has_announced = True
-            return Steps(announcements)
-        self._announced_at = self._announced_at or time.monotonic()
-        if time.monotonic() - self._announced_at < _ANNOUNCEMENT_S:
-            return Steps((), (Wait(announcements[0].member, "the other replicas have received its announcement"),))
-        return None
 
 
 def with_placed_primaries(
