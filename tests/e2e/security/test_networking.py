@@ -137,7 +137,9 @@ def test_update_reports_denied_egress_long_before_its_timeout(stack: Stack, kube
     assert "networking.policy.egress" in output
     for name in NAMES:
         status = kube.get("configmaps", stack.namespace, f"{name}-status") or {}
-        assert "the agents cannot reach the Kubernetes API server or their peers" in str(status["data"])
+        assert "the agents cannot reach the Kubernetes API server" in str(status["data"])
+    # An instance names its peers only if a second agent of it responds by then, which depends on the start of its Pods.
+    assert "the Kubernetes API server or their peers" in output
     # The time limit starts when the last Pod runs, because the start of Pods does not depend on the update.
     # It still includes the start of all agents, which share two cores.
     started = max(
