@@ -97,7 +97,8 @@ def test_primaries_are_killed_and_an_endpoint_slice_is_deleted(deployment: Deplo
 
 
 def test_upgrade_replaces_every_pod(deployment: Deployment[Any]) -> None:
-    steps.upgrade(deployment)
+    # With one replica and no persistence, the rollout keeps an extra copy.
+    steps.upgrade(deployment, ("add temporary replicas", "replace Pods", "remove temporary replicas"))
     assert_ready_without_loss(deployment)
 
 

@@ -321,8 +321,8 @@ def deploy_missing_image(deployment: Deployment[Any], kube: Kube) -> None:
     assert not any(record.errors for record in records), records
 
 
-def upgrade(deployment: Deployment[Any]) -> Result:
-    """Upgrade from 8.1 to 9.1, which replaces every Pod. Return the result of `up`."""
+def upgrade(deployment: Deployment[Any], stages: tuple[str, ...] = ("replace Pods",)) -> Result:
+    """Upgrade from 8.1 to 9.1, which replaces every Pod in the given `stages`. Return the result of `up`."""
     assert minor_versions(deployment) == {"8.1"}
     assert_system_users_were_never_denied(deployment)
     before = deployment.pod_uids()
@@ -331,7 +331,7 @@ def upgrade(deployment: Deployment[Any]) -> Result:
     with deployment.writing(must_recover=True):
         result = deployment.apply()
         assert minor_versions(deployment) == {"9.1"}
-    assert_ran_as_previewed(preview, result, "replace Pods")
+    assert_ran_as_previewed(preview, result, *stages)
     after = deployment.pod_uids()
     assert after.keys() == before.keys()
     assert set(after.values()).isdisjoint(before.values())
