@@ -12,7 +12,7 @@ from ..errors import LocalError
 from ..images import Image
 from ..progress import Progress
 from ..tools import Tools
-from . import desired, faults, health, kubeconfigs, network, pki, preflight, store, teardown
+from . import desired, faults, health, kernel_modules, kubeconfigs, network, pki, preflight, store, teardown
 from .api import ApiError
 from .cluster import Cluster, Record, write_if_changed
 from .desired import Desired
@@ -86,6 +86,7 @@ def _start(
     """Start and connect the machines, apply the add-ons and wait for health. Return the problems that remain."""
     _write_files(cluster, desired_state, record)
     with progress.step("Starting the control plane and the nodes"):
+        kernel_modules.load()
         _start_machines(cluster, desired_state, record)
     with progress.step("Waiting for the API server"):
         _apply_addons(cluster, desired_state, record, timeout_s)

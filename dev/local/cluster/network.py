@@ -3,8 +3,8 @@
     host ── vk-xxxxxx ═ host ──[ control-plane ]── fabric (bridge) ── node1 ═ eth0 ──[ node1 ]── one veth per Pod
 
 The host gets only one veth device and its connected route. Everything else is in the machines' network namespaces. Pod
-traffic is routed, not bridged, so it passes through the node's iptables chains for Services and NetworkPolicies. This
-avoids br_netfilter, which would have to be loaded for the whole host.
+traffic is routed, not bridged, so it passes through the node's iptables chains for Services and NetworkPolicies.
+kube-router's `physdev` rules make the kernel load br_netfilter all the same, for the whole host; see `kernel_modules`.
 """
 
 import contextlib
