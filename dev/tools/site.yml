@@ -21,6 +21,7 @@ nav:
   - Reference:
       - docs/reference/stack-config.md
       - api.md
+      - docs/reference/clients.md
       - docs/reference/metrics.md
       - docs/reference/restore.md
       - Policy pack: policies/README.md

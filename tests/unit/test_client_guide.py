@@ -1,4 +1,4 @@
-"""The guide for clients matches the recorded run of the libraries, and their programs."""
+"""The pages about clients match the recorded run of the libraries, and their programs."""
 
 import json
 
@@ -6,8 +6,9 @@ from dev.tools.reference import clients
 from tests.clients.libraries import LIBRARIES
 
 
-def test_page_is_up_to_date() -> None:
-    assert clients.page(clients.PAGE.read_text()) == clients.PAGE.read_text(), "run `make docs`"
+def test_pages_are_up_to_date() -> None:
+    for page in clients.PAGES:
+        assert clients.page(page.read_text()) == page.read_text(), "run `make docs`"
 
 
 def test_recorded_run_used_the_pinned_libraries() -> None:

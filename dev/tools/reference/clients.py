@@ -1,6 +1,7 @@
-"""Generator of the table and the snippets in docs/how-to/connect.md. A unit test checks that the page is up to date.
+"""Generator of the table and the snippets in docs/reference/clients.md and docs/how-to/connect.md.
 
-The table comes from the last recorded run of `tests/e2e/clients`, and the snippets from the programs that it runs.
+The table comes from the last recorded run of `tests/e2e/clients`, and the snippets from the programs in
+`tests/clients`. A unit test checks that the pages are up to date.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 CHECKOUT = Path(__file__).parents[3]
-PAGE = CHECKOUT / "docs" / "how-to" / "connect.md"
+PAGES = (CHECKOUT / "docs" / "reference" / "clients.md", CHECKOUT / "docs" / "how-to" / "connect.md")
 PROGRAMS = CHECKOUT / "tests" / "clients"
 RESULTS = PROGRAMS / "results.json"
 

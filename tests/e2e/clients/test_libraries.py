@@ -1,6 +1,6 @@
 """All libraries of `tests/clients` at once, on all topologies, through planned changes and a crash of the primaries.
 
-The run writes `RESULTS`, from which the table in docs/how-to/connect.md is generated. See CONTRIBUTING.md.
+The run writes `RESULTS`, from which the table in docs/reference/clients.md is generated. See CONTRIBUTING.md.
 """
 
 import base64
