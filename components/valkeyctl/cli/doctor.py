@@ -44,6 +44,7 @@ DEPLOYER_PERMISSIONS: Mapping[str, Sequence[str]] = {
 _OPTIONAL_PERMISSIONS: Mapping[str, Mapping[str, Sequence[str]]] = {
     "a resize without a rollout": {"pods/resize": ("patch",), "controllerrevisions.apps": ("get",)},
     "the dry run of the Pods": {"pods": ("create",)},
+    "the removal of a selector that was added to a Service by hand": {"endpoints": ("delete",)},
     "the replacement of an agent's rejected token": {"serviceaccounts/token": ("create",)},
     "`workloadType: Deployment`": {"deployments.apps": _MANAGE, "replicasets.apps": ("list",)},
     "`backup` or `bootstrap`": {"cronjobs.batch": _MANAGE, "jobs.batch": ("get", "list"), "pods/log": ("get",)},
