@@ -1,4 +1,4 @@
-"""The Kubernetes provider of a component, derived from the program's provider or from the stack config (ADR 0005)."""
+"""The Kubernetes provider of a component, derived from the program's provider or from the stack config (ADR 5)."""
 
 from __future__ import annotations
 
@@ -193,7 +193,7 @@ def _fixed_settings() -> dict[str, Any]:
         "skip_update_unreachable": False,
     }
     # A create must adopt retained PVCs, and the objects of a killed update or a lost state. `Preflight` has checked
-    # their owner (ADR 0006). Before pulumi-kubernetes 4.29, there is no such option and every create adopts.
+    # their owner (ADR 6). Before pulumi-kubernetes 4.29, there is no such option and every create adopts.
     if hasattr(kubernetes.ProviderArgs, "upsert_existing_objects"):
         settings["upsert_existing_objects"] = True
     return settings

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from valkeyctl.operations.inputs.advisories import advisory_warnings
 
-# Generated from real servers by `python -m dev.tools.generate_catalog`; do not edit it by hand (ADR 0019).
+# Generated from real servers by `python -m dev.tools.generate_catalog`; do not edit it by hand (ADR 19).
 _CATALOG = json.loads(Path(__file__).with_name("catalog.json").read_text(encoding="utf-8"))
 
 SETTINGS: dict[str, dict[str, str]] = {version: entry["kinds"] for version, entry in _CATALOG.items()}

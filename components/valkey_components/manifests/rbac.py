@@ -30,7 +30,7 @@ def rules(
     `secret` names the Secret with the `default` password.
 
     `resourceNames` also works for `watch`, because the agent watches with a field selector on the name, and for
-    `create`, because it creates objects by PUT or server-side apply (ADR 0004). Only Events are not restricted by name.
+    `create`, because it creates objects by PUT or server-side apply (ADR 4). Only Events are not restricted by name.
     These rules allow no deletion. They allow listing only Pods, and only if `kind` is Deployment: their names are
     random, so the agent may read all Pods of the namespace, and patch none.
     """

@@ -98,7 +98,7 @@ def _client_buffers(args: SentinelArgs) -> int:
     """Return the bytes of all client buffers above which the largest are disconnected, or 0 without a memory limit.
 
     A client can hold about 160 kB before it authenticates. The rest of the limit is for what Valkey does not count:
-    fragmentation, TLS and the kernel's sockets (ADR 0016).
+    fragmentation, TLS and the kernel's sockets (ADR 16).
     """
     limit = args.resources.limits.memory
     return size_bytes(limit) // 4 if limit else 0
@@ -237,7 +237,7 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
 
 
 def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
-    """Return the sidecar that installs the code before the Sentinel starts, and maintains `/etc/hosts` (ADR 0016)."""
+    """Return the sidecar that installs the code before the Sentinel starts, and maintains `/etc/hosts` (ADR 16)."""
     script = "sentinel_names.sh"
     return {
         # It needs less, but the Sentinel's resources are known to satisfy any ResourceQuota or LimitRange.

@@ -91,7 +91,7 @@ def budget_spec(labels: Mapping[str, str], *, protects_copies: bool) -> PodDisru
 
     A second eviction could remove a shard's last copy, or the majority of primaries or Sentinels. With
     `protects_copies`, that also holds for an unready Pod, such as a busy primary, unless its agent has labeled it as
-    evictable. Otherwise an unready Pod can always be evicted (ADR 0020).
+    evictable. Otherwise an unready Pod can always be evicted (ADR 20).
     """
     if protects_copies:
         return {

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Watches the server container's cgroup and processes, which the agent's container cannot see (ADR 0030). start.sh runs
+# Watches the server container's cgroup and processes, which the agent's container cannot see (ADR 30). start.sh runs
 # `memory.sh SERVER_PID`. POSIX sh; requires mv, mkfifo and a `sleep` that accepts fractions. Does nothing without a
 # memory limit.
 #

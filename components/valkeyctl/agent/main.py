@@ -108,7 +108,7 @@ def create_topology(environment: Environment, log: Log) -> AgentTopology:
     """Create the parts of this Pod's topology and failover mode.
 
     The imports are local, so that a Pod loads only the modules that it needs. The server cannot start until Python has
-    compiled them (ADR 0011). Raises OSError if the shared volume cannot be used.
+    compiled them (ADR 11). Raises OSError if the shared volume cannot be used.
     """
     if environment.architecture == CLUSTER:
         from valkeyctl.agent.topology.cluster import ClusterAgent  # noqa: PLC0415

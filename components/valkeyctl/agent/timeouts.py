@@ -1,4 +1,4 @@
-"""The time limits of the startup and takeover rules, and the decision to wait for one (ADR 0012)."""
+"""The time limits of the startup and takeover rules, and the decision to wait for one (ADR 12)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The `CLIENT PAUSE WRITE` with which the memory guard (ADR 0030) and the preStop hook delay the writes of a shard.
+"""The `CLIENT PAUSE WRITE` with which the memory guard (ADR 30) and the preStop hook delay the writes of a shard.
 
 It goes to the primary, or in a standby to the member with the relay, which then stops reading from the source.
 """

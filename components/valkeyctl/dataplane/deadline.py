@@ -1,4 +1,4 @@
-"""The deadline of one `pulumi up`, which limits the time without progress instead of the total time (ADR 0003).
+"""The deadline of one `pulumi up`, which limits the time without progress instead of the total time (ADR 3).
 
 Progress is a milestone that a member reaches for the first time, or a measurement that exceeds all earlier ones. A
 data transfer may start over twice. So an operation that only repeats itself, such as a crash-looping Pod,

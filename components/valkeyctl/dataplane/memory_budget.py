@@ -1,4 +1,4 @@
-"""The division of a server container's memory limit, and the directives that enforce it (ADR 0030). Pure.
+"""The division of a server container's memory limit, and the directives that enforce it (ADR 30). Pure.
 
     limit = data and client buffers (50% to 60%) + replication buffers, copy-on-write and overhead
 

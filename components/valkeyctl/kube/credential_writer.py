@@ -1,4 +1,4 @@
-"""The credentials in the connection Secrets, which `pulumi up` and the agents keep current by one rule (ADR 0020).
+"""The credentials in the connection Secrets, which `pulumi up` and the agents keep current by one rule (ADR 20).
 
 The keys are those of the Service Binding specification (https://servicebinding.io/spec/core/1.1.0/), and for the rest
 those that Spring Cloud Bindings reads.

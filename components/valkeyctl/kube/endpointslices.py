@@ -1,4 +1,4 @@
-"""The EndpointSlices of a replication group's `-rw` and `-ro` Services (ADR 0014).
+"""The EndpointSlices of a replication group's `-rw` and `-ro` Services (ADR 14).
 
 The Services have no selector, so a change of primary is one atomic write that replaces the old address with the new
 one. That write is conditional on the resourceVersion: a writer that was suspended after its read gets a conflict and

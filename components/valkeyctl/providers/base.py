@@ -125,7 +125,7 @@ class Provider(dynamic.ResourceProvider):
             return dynamic.UpdateResult(self.on_update(plain_props(_olds), plain_props(_news), request))
 
     def delete(self, _id: str, _props: Props) -> None:
-        """Call `on_delete`, unless a replacement of the resource has adopted the same objects (ADR 0007).
+        """Call `on_delete`, unless a replacement of the resource has adopted the same objects (ADR 7).
 
         Raises ChangeRefusedError or PulumiCompatError if the program may still declare the objects.
         """

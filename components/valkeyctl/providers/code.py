@@ -1,4 +1,4 @@
-"""The PodCode resource: the immutable ConfigMaps with the code of one kind of Pod (ADR 0011)."""
+"""The PodCode resource: the immutable ConfigMaps with the code of one kind of Pod (ADR 11)."""
 
 from __future__ import annotations
 

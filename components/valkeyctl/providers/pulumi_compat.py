@@ -18,7 +18,7 @@ checked by `Run.start`; those of the program's process are checked on first use,
 them is registered. A unit test fails if another module uses any of them.
 
 An incompatible SDK is refused before anything is written to an instance. It is therefore safe for pyproject.toml to
-accept any later 3.x SDK (ADR 0005).
+accept any later 3.x SDK (ADR 5).
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ from valkeyctl.operations.inputs.props import UNKNOWN
 
 #: The versions that the table above was verified with. Error messages recommend them.
 VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.34.2"}
-#: Exit code of a program that has logged its own error. With any other code, Pulumi adds "unhandled error" (ADR 0002).
+#: Exit code of a program that has logged its own error. With any other code, Pulumi adds "unhandled error" (ADR 2).
 EXIT_ERROR_LOGGED = 32
 #: Above Pulumi's default `--parallel` of four per CPU. The pool starts threads on demand.
 MAX_CONCURRENT_REQUESTS = 256
@@ -124,7 +124,7 @@ def exit_quietly_when_interrupted() -> None:
     """Make the program exit at once on SIGINT, with a code that fails the run. Call it from the main thread.
 
     After an error, the engine interrupts a program that is still registering resources. The SDK would then bury that
-    error under its tracebacks. The providers run in another process, and are not affected (ADR 0005).
+    error under its tracebacks. The providers run in another process, and are not affected (ADR 5).
     """
     # `sys.exit` would run the SDK's cleanup, which calls the engine that has just stopped.
     signal.signal(signal.SIGINT, lambda _signal, _frame: os._exit(EXIT_ERROR_LOGGED))
@@ -249,7 +249,7 @@ class EngineConnection:
     """The provider process's connection to the Pulumi engine: sends log lines, and detects that the CLI has exited.
 
     `pulumi.log` has no engine connection in a provider process, and nothing ends that process when the CLI is killed
-    (ADR 0005). Thread-safe.
+    (ADR 5). Thread-safe.
     """
 
     def __init__(self, address: str) -> None:
@@ -478,7 +478,7 @@ def _hide_tracebacks() -> None:
     """Make the server report a ValkeyctlError without a traceback. Other exceptions are bugs and keep theirs.
 
     The server answers every exception with `traceback.format_exc()` and has no hook, so its own reference to the module
-    is replaced. The standard library is unchanged (ADR 0005).
+    is replaced. The standard library is unchanged (ADR 5).
     """
     server = vars(sys.modules["__main__"])
     if server.get("traceback") is not traceback and not isinstance(server.get("traceback"), _TracebackProxy):

@@ -5,7 +5,7 @@ every preview and update.
 
 Pulumi requests the provider in exactly the version of the Python package pulumi-kubernetes, and finds it by the name
 of its directory. If that release is neither installed nor downloadable, the compiled provider takes its place,
-although it may be older (ADR 0022).
+although it may be older (ADR 22).
 """
 
 import filecmp

@@ -1,7 +1,7 @@
 """Prebuilt tools from their makers' release pages.
 
 An archive is verified against the SHA-256 checksum that is published next to it. That detects a damaged download, but
-not a compromised release page. The tests use a local HTTP server, not the real pages (ADR 0022).
+not a compromised release page. The tests use a local HTTP server, not the real pages (ADR 22).
 """
 
 import hashlib

@@ -169,7 +169,7 @@ def test_unschedulable_pod_fails_at_deadline_with_reason(env: ClusterEnv) -> Non
     assert "Insufficient cpu" in warnings[0]["message"]
     assert not env.fake.objects[LEASE]["spec"]["holderIdentity"]
 
-    # With the Pod running, the next update completes. No node had slots, so any may become a primary (ADR 0009).
+    # With the Pod running, the next update completes. No node had slots, so any may become a primary (ADR 9).
     env.publish()
     assert env.create()["phase"] == "Ready"
     assert "failure" not in env.status

@@ -1,4 +1,4 @@
-"""The modules that an agent imports before its server may start. Every new Pod has to compile them (ADR 0011)."""
+"""The modules that an agent imports before its server may start. Every new Pod has to compile them (ADR 11)."""
 
 import subprocess
 import sys

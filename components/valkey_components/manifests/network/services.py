@@ -31,7 +31,7 @@ def role_service_spec(access: Access, suffix: str) -> ServiceSpecArgsDict:
     """Return the Service of a replication group's primary (`rw`) or replicas (`ro`).
 
     It has no selector: `pulumi up` and the agents write its EndpointSlices. A role change is then a single write, and
-    an isolated Pod cannot remain an endpoint (ADR 0014).
+    an isolated Pod cannot remain an endpoint (ADR 14).
     """
     spec = exposed_spec(access, suffix, {**_CLIENTS, "target_port": CLIENT_PORT})
     if suffix == "ro" and access.traffic_distribution:

@@ -1,4 +1,4 @@
-"""The code that a Pod runs, and the volumes and commands that bind it to the Pod template (ADR 0011).
+"""The code that a Pod runs, and the volumes and commands that bind it to the Pod template (ADR 11).
 
 The code comes from an immutable ConfigMap, which could still be deleted and recreated. One container of each Pod, the
 *installer*, therefore checks the files against the digest in its own command, and copies them to an emptyDir. All

@@ -74,7 +74,7 @@ def begin_replay(environment: Environment) -> None:
     """Make a restricted `default` unrestricted but disabled in the ACL file, for a server that will load its AOF.
 
     Older servers silently skip the commands of a transaction or script in the AOF that `default` may not run, whichever
-    user sent them (ADR 0020). Call it before `write_acl_file`. Idempotent. Raises OSError or ValueError.
+    user sent them (ADR 20). Call it before `write_acl_file`. Idempotent. Raises OSError or ValueError.
     """
     with _file_lock:
         if environment.aof_checks_acl and not allows_all_writes(desired_users(environment)[DEFAULT].rules):

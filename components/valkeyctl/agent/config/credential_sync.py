@@ -1,4 +1,4 @@
-"""The update of the connection Secrets when a password or the CA changes between two runs of `pulumi up` (ADR 0020)."""
+"""The update of the connection Secrets when a password or the CA changes between two runs of `pulumi up` (ADR 20)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rotation of the passwords of the local server's users, without locking anyone out (ADR 0020).
+"""Rotation of the passwords of the local server's users, without locking anyone out (ADR 20).
 
 First, the server accepts the new password in addition to the old one. Once all members do, this Pod authenticates with
 the new one. It drops the old one after a grace period for applications, which see a changed Secret about a minute late.

@@ -1,7 +1,7 @@
 """Rendering of the files that the local server starts with: valkey.conf and the ACL file.
 
 A password is written, hashed or hex-escaped, only to files with mode 0640 on a memory volume. It is never passed as an
-argument or an environment variable (ADR 0020).
+argument or an environment variable (ADR 20).
 """
 
 from __future__ import annotations

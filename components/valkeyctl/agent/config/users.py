@@ -72,7 +72,7 @@ class AppliedUsers:
 
     @property
     def is_locked(self) -> bool:
-        """Return whether a restore locks clients out. A new Pod has the value of the mounted ConfigMap (ADR 0029)."""
+        """Return whether a restore locks clients out. A new Pod has the value of the mounted ConfigMap (ADR 29)."""
         stored = AppliedConfig(self.environment.run).kept / LOCKOUT_KEY
         mounted = self.environment.desired_state_file.with_name(LOCKOUT_KEY)
         if stored.exists():

@@ -1,4 +1,4 @@
-"""A switchover that `pulumi up` plans and then delegates to the primary's agent (ADR 0014).
+"""A switchover that `pulumi up` plans and then delegates to the primary's agent (ADR 14).
 
 Clients wait during a switchover, and it takes many round trips. Those are much shorter from inside the cluster.
 """

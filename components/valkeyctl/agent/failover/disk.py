@@ -1,4 +1,4 @@
-"""The switchover of a primary whose volume takes no more writes, in every topology (ADR 0014).
+"""The switchover of a primary whose volume takes no more writes, in every topology (ADR 14).
 
 Such a server replies MISCONF to writes, but keeps responding, so neither the cluster bus nor the Lease replaces it.
 """

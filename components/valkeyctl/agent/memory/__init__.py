@@ -1,1 +1,1 @@
-"""The protection of the server container from the OOM killer (ADR 0030)."""
+"""The protection of the server container from the OOM killer (ADR 30)."""

@@ -1,4 +1,4 @@
-"""The backoff between the full syncs of a replica that keeps failing (ADR 0030). Pure.
+"""The backoff between the full syncs of a replica that keeps failing (ADR 30). Pure.
 
 A replica retries at once, and every attempt costs its primary a fork. The primary therefore postpones that fork with
 `repl-diskless-sync-delay`, which works for any kind of replica, and blocks none for good if the agent fails.

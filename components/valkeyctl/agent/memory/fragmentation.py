@@ -1,4 +1,4 @@
-"""A temporary reduction of `maxmemory` for a primary whose memory is too fragmented to fit its limit (ADR 0030)."""
+"""A temporary reduction of `maxmemory` for a primary whose memory is too fragmented to fit its limit (ADR 30)."""
 
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.memory.reading import Reading

@@ -1,4 +1,4 @@
-"""The loop of the memory guard: it takes readings, and applies what `rules` and `backoff` decide (ADR 0030)."""
+"""The loop of the memory guard: it takes readings, and applies what `rules` and `backoff` decide (ADR 30)."""
 
 import math
 import time

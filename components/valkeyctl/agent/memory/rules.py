@@ -1,4 +1,4 @@
-"""The decision of the memory guard: whether writes wait, or the work that needs the memory ends (ADR 0030). Pure.
+"""The decision of the memory guard: whether writes wait, or the work that needs the memory ends (ADR 30). Pure.
 
 Near the limit, writes wait for a fork or a full sync that will end within `MAX_WAIT_S`. Any other is ended and
 reported. After a wait that did not help, writes do not wait again for `RETRY_S`.

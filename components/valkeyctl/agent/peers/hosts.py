@@ -1,4 +1,4 @@
-"""The addresses of a replication group's Pods, from the API server instead of DNS (ADR 0013).
+"""The addresses of a replication group's Pods, from the API server instead of DNS (ADR 13).
 
 Servers and Sentinels know each other by the host names of their Pods. Many clusters cache those names for 30 s, and a
 replaced Pod can be the primary much sooner. The agent therefore watches the EndpointSlices from which DNS answers. It
@@ -124,7 +124,7 @@ class HostSync:
         """Store the addresses in a Sentinel's configuration file, until DNS has them. Return whether it responded.
 
         `sentinel_names.sh` reads that file. A Sentinel saves no arbitrary data, so the addresses are the key patterns
-        of a disabled user (ADR 0016).
+        of a disabled user (ADR 16).
         """
         env = self._env
         addresses = self._dns.published

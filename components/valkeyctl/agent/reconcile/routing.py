@@ -2,7 +2,7 @@
 
 It writes them when the primary role is confirmed and when the set of in-sync replicas changes, and checks them
 periodically. If they select another member, it confirms the role after reading them, because a frozen or partitioned
-primary may not know that it was replaced (ADR 0014). It also updates the role labels, and disconnects clients after a
+primary may not know that it was replaced (ADR 14). It also updates the role labels, and disconnects clients after a
 demotion. An API server outage blocks these tasks but does not affect the server.
 """
 

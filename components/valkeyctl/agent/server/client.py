@@ -4,7 +4,7 @@
 closing shows at once that the server has exited. It returns error replies verbatim, and stays open while the server
 replies LOADING, so that a loading server is not mistaken for one that is down.
 
-A connection never retries a command and never reconnects. Fencing depends on that (ADR 0015): a command such as
+A connection never retries a command and never reconnects. Fencing depends on that (ADR 15): a command such as
 `REPLICAOF NO ONE` may reach only the server process that was checked over the same connection.
 """
 

@@ -1,4 +1,4 @@
-"""The shutdown of a member whose Pod object is gone, although no kubelet stops its containers (ADR 0014).
+"""The shutdown of a member whose Pod object is gone, although no kubelet stops its containers (ADR 14).
 
 That follows a force-deletion while the kubelet is down. The Services and DNS no longer lead to the server, but its
 replicas, the Sentinels and the cluster bus keep their connections to it, so nothing would replace it.

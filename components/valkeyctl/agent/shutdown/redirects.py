@@ -1,4 +1,4 @@
-"""The clients that a terminating replica still redirects, because their slot map is outdated (ADR 0017)."""
+"""The clients that a terminating replica still redirects, because their slot map is outdated (ADR 17)."""
 
 from __future__ import annotations
 

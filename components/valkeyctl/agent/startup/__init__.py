@@ -1,1 +1,1 @@
-"""The startup gate, which holds the server's start until starting is safe (ADR 0012)."""
+"""The startup gate, which holds the server's start until starting is safe (ADR 12)."""

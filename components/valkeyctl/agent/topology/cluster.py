@@ -37,7 +37,7 @@ from valkeyctl.kube.records.status import InstanceStatus
 
 
 class ClusterReconcilePolicy(ReconcilePolicy):
-    """The health check and the reconciler of a cluster. The planners are imported on first use (ADR 0011)."""
+    """The health check and the reconciler of a cluster. The planners are imported on first use (ADR 11)."""
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment

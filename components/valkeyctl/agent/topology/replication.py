@@ -53,7 +53,7 @@ SOURCE_INTERVAL_S = 1.0
 class SourceLoop:
     """The loop that replicates a source: a server outside the instance, as in a standby or a live migration.
 
-    `SourceFollower` does the work. Most instances have no source, so it is imported on first use (ADR 0011).
+    `SourceFollower` does the work. Most instances have no source, so it is imported on first use (ADR 11).
     """
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
@@ -90,7 +90,7 @@ class SourceLoop:
 
 @dataclass
 class ReplicationReconcilePolicy(ReconcilePolicy):
-    """The health check and the reconciler of a replication group. The planners are imported on first use (ADR 0011)."""
+    """The health check and the reconciler of a replication group. The planners are imported on first use (ADR 11)."""
 
     environment: Environment
     status: StatusReporter

@@ -1,4 +1,4 @@
-"""The built-in ACL users of servers and Sentinels: their names, their rules, and the ACL file format (ADR 0020).
+"""The built-in ACL users of servers and Sentinels: their names, their rules, and the ACL file format (ADR 20).
 
 Every rule must be valid on every supported version, because a server does not start with an unknown command in its ACL
 file.

@@ -1,4 +1,4 @@
-"""The layout of a system Secret, which `pulumi up` writes and the agents and `sentinel.sh` read (ADR 0020).
+"""The layout of a system Secret, which `pulumi up` writes and the agents and `sentinel.sh` read (ADR 20).
 
 Each system user's password is stored under the user's name. A rotation adds further keys, also for the `default` user,
 whose current password is in another Secret:

@@ -1,7 +1,7 @@
 """Foreign nodes: never modify them, and separate from them only if no data is lost.
 
 FORGET cannot remove a live foreign node: it sends MEET again, and the FORGET spreads to the foreign nodes, which then
-forget each other. Instead, our empty members leave the foreign cluster, and members with data stay (ADR 0009).
+forget each other. Instead, our empty members leave the foreign cluster, and members with data stay (ADR 9).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The switchover of a shard with `CLUSTER FAILOVER`, for the reconcile loop and the preStop hook (ADR 0017)."""
+"""The switchover of a shard with `CLUSTER FAILOVER`, for the reconcile loop and the preStop hook (ADR 17)."""
 
 from __future__ import annotations
 

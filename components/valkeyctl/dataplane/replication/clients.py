@@ -1,4 +1,4 @@
-"""The clients of a primary that gives up its role: their route, and their disconnection at its demotion (ADR 0014)."""
+"""The clients of a primary that gives up its role: their route, and their disconnection at its demotion (ADR 14)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The rules that determine which member is or becomes the primary. Ordinals only break ties. Pure.
 
 A server that reports the primary role was given it deliberately, and normally keeps it. If there is none, the server
-with the most data is promoted. If that cannot be determined, the user must decide. See ADR 0013.
+with the most data is promoted. If that cannot be determined, the user must decide. See ADR 13.
 """
 
 from __future__ import annotations

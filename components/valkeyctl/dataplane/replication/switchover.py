@@ -1,4 +1,4 @@
-"""The switchover of a replication group, for `pulumi up` and the agents in all failover modes (ADR 0014).
+"""The switchover of a replication group, for `pulumi up` and the agents in all failover modes (ADR 14).
 
 A replica replies READONLY even while it is paused, and a demotion replies UNBLOCKED to blocked clients. So the old
 primary keeps its role, with writes suspended, until its clients have somewhere else to go:

@@ -1,4 +1,4 @@
-"""The switchover of a replication group whose Sentinels promote the target (ADR 0016).
+"""The switchover of a replication group whose Sentinels promote the target (ADR 16).
 
 `SENTINEL FAILOVER` alone would leave the old primary writable for about 8 s. With `COORDINATED`, it would demote that
 server first, which then replies READONLY and UNBLOCKED. So it is only the promotion step of `SwitchoverDriver`.

@@ -1,6 +1,6 @@
 """The REST client of the Kubernetes API server: JSON requests with timeouts and typed errors.
 
-The agents use it too, and do not have the `kubernetes` package (ADR 0001).
+The agents use it too, and do not have the `kubernetes` package (ADR 1).
 """
 
 from __future__ import annotations

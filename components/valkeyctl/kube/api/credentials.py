@@ -1,6 +1,6 @@
 """Authentication with a token, a token file, a client certificate, a password or an exec plugin.
 
-The `kubernetes` package handles the legacy `auth-provider`. ADR 0001 says why it does not also run exec plugins.
+The `kubernetes` package handles the legacy `auth-provider`. ADR 1 says why it does not also run exec plugins.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The API server and user, from a kubeconfig or a Pod's ServiceAccount.
 
-The rules are kubectl's, from which the `kubernetes` package deviates (ADR 0001): the files in $KUBECONFIG are merged,
+The rules are kubectl's, from which the `kubernetes` package deviates (ADR 1): the files in $KUBECONFIG are merged,
 the first definition of a name wins, and a relative path is relative to the file that contains it. Unknown fields
 are ignored.
 """

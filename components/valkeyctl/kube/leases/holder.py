@@ -2,7 +2,7 @@
 
 While `pulumi up` holds a Lease, it keeps an exclusive lock on an empty file in the temporary directory, named after
 its token. The operating system releases the lock when the process dies. A waiter that finds the file unlocked
-therefore knows that the holder ran here and is dead, and takes the Lease without waiting for it to expire (ADR 0004).
+therefore knows that the holder ran here and is dead, and takes the Lease without waiting for it to expire (ADR 4).
 This works on Linux, macOS and Windows, and is not misled by reused PIDs or equal host names.
 """
 

@@ -1,4 +1,4 @@
-"""The primary Lease, `<instance>-primary`, which names the member that may accept writes (ADR 0015)."""
+"""The primary Lease, `<instance>-primary`, which names the member that may accept writes (ADR 15)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The messages with which `pulumi up` delegates a switchover to the primary's agent (ADR 0014).
+"""The messages with which `pulumi up` delegates a switchover to the primary's agent (ADR 14).
 
 The request is signed with the password of `_operator`, whose holder could send the same commands itself. It carries a
 reading of the Pod's own clock, so a replayed or long-delayed request is refused without comparing two machines' clocks.

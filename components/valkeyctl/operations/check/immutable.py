@@ -143,7 +143,7 @@ def refuse_access_change(change: Change) -> None:
 def refuse_primary_name_change(change: Change) -> None:
     """Raise ChangeRefusedError if the same Sentinels would monitor an existing instance under another name.
 
-    Sentinel cannot rename a primary, and under two names it would run two independent failovers (ADR 0016).
+    Sentinel cannot rename a primary, and under two names it would run two independent failovers (ADR 16).
     """
     new = change.new
     after = new.sentinel_config

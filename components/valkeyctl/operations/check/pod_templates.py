@@ -4,7 +4,7 @@ A StatefulSet is accepted even if its Pods will be rejected: Pod Security, quota
 policies apply only to Pods. Pulumi's own dry run of the StatefulSet therefore does not find these problems.
 
 The module also finds what a platform's admission control changes in the workloads, and what it requires for
-EndpointSlices. See docs/platforms.md and ADR 0006.
+EndpointSlices. See docs/platforms.md and ADR 6.
 """
 
 from __future__ import annotations

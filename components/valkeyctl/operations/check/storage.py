@@ -2,7 +2,7 @@
 
 Changes are validated against the existing objects, with server-side dry runs.
 The old inputs are not reliable: the API server may have rejected that change, or Pulumi's state may have been lost. The
-size in the spec is a minimum: a PVC that a user or an autoscaler has expanded keeps its size (ADR 0006).
+size in the spec is a minimum: a PVC that a user or an autoscaler has expanded keeps its size (ADR 6).
 """
 
 from __future__ import annotations

@@ -229,7 +229,7 @@ class AssignmentInputs(DesiredState, InstanceRef):
 
     Attributes:
         unknown: The names of the properties that are unknown in this preview. Their fields have the defaults.
-        timeout_s: The seconds for which an update of the instance may make no progress (ADR 0003). Pulumi's
+        timeout_s: The seconds for which an update of the instance may make no progress (ADR 3). Pulumi's
             custom timeouts do not reach a dynamic provider.
         allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
             primary although a missing member may have newer data.

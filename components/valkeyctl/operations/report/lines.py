@@ -55,7 +55,7 @@ def describe_config_changes(previous: AssignmentInputs, desired: AssignmentInput
         hidden |= {name for name in DIRECTIVES if name != MAXMEMORY and new.get(name) == derived.get(name)}
     live_changes = [_describe_directive(name, old, new) for name in sorted(live - hidden)]
     if live_changes:
-        # A directive of a newer version, or more memory than the running Pod allows, waits for the new Pod (ADR 0019).
+        # A directive of a newer version, or more memory than the running Pod allows, waits for the new Pod (ADR 19).
         old_revision, new_revision = (inputs.workload_revision for inputs in (previous, desired))
         has_rollout = old_revision != new_revision and not differs_only_in_size(old_revision, new_revision)
         later = ", or with the new Pods" if has_rollout else ""

@@ -141,7 +141,7 @@ def leave_previous_sentinels(
     healthy primary that accepts its credentials later than the replicas do.
 
     The set is also cleared before members announce other addresses. Sentinels identify a server by its address, so they
-    would know each replica twice, and after a failover make the new primary replicate itself (ADR 0024).
+    would know each replica twice, and after a failover make the new primary replicate itself (ADR 24).
 
     Raises UntrustedStatusError, SentinelRemoveFailedError or KubeError.
     """

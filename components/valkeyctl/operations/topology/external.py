@@ -1,7 +1,7 @@
 """The addresses of the Services through which clients outside Kubernetes reach an instance.
 
 Kubernetes assigns node ports and load balancer addresses after it has created a Service. The provider reads them itself
-instead of receiving them as Pulumi outputs, which are unknown in a preview and would hide its planned steps (ADR 0024).
+instead of receiving them as Pulumi outputs, which are unknown in a preview and would hide its planned steps (ADR 24).
 """
 
 from __future__ import annotations

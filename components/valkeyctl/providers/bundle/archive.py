@@ -1,4 +1,4 @@
-"""The agent bundle, `agent.pyz`: the code that the sidecar runs on a stock Python image (ADR 0011).
+"""The agent bundle, `agent.pyz`: the code that the sidecar runs on a stock Python image (ADR 11).
 
 A bundle is a zip file of unmodified sources. Its digest is part of the Pod template, so a new digest replaces every
 Pod. It therefore has only the modules that the agent imports, and is the same on every machine that runs Pulumi.

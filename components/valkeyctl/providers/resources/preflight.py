@@ -83,7 +83,7 @@ def _stored_storage(encoded: object) -> Mapping[str, object] | None:
 def _detached(output: pulumi.Output[T]) -> pulumi.Output[T | None]:
     """Return an output of `Preflight` without the dependency on it, and with None instead of an unknown value.
 
-    The replacement of `Preflight` would otherwise delete the objects that use the output (ADR 0028).
+    The replacement of `Preflight` would otherwise delete the objects that use the output (ADR 28).
     """
 
     async def value() -> OutputState:

@@ -9,7 +9,7 @@ Joining as a replica requires a running server that announces the new slot owner
 the node tables of stopped servers, the old primary would serve until one of them starts, and then lose the writes that
 it accepted. It waits in that case too.
 
-ADR 0012 gives the rationale.
+ADR 12 gives the rationale.
 """
 
 from __future__ import annotations
@@ -224,7 +224,7 @@ def classify_membership(me: MemberStatus, statuses: Mapping[Member, MemberStatus
 
     A member that is unreachable while its shard is removed keeps an outdated `nodes.conf`. If its PVC is retained and
     the shard is added again, the server would return as a stale node with stale data. So the files are set aside, and
-    the member starts as a new node (ADR 0012).
+    the member starts as a new node (ADR 12).
 
     Only running servers can show that the cluster has forgotten the node, because a stopped peer's `nodes.conf` may be
     outdated too. One running peer that knows the node proves membership. A server that could not be polled proves

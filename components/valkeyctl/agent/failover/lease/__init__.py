@@ -1,4 +1,4 @@
-"""Lease failover: the agents fail over by themselves, and a Lease names the member that may accept writes (ADR 0015).
+"""Lease failover: the agents fail over by themselves, and a Lease names the member that may accept writes (ADR 15).
 
 `rules` decides (pure), `controller` acts, `lease_client` reads and writes the Lease, and `mode` starts the threads.
 

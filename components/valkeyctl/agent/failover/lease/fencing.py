@@ -1,4 +1,4 @@
-"""Fencing of the local server: deadlines, the watchdog file, persistent state, promotion and demotion (ADR 0015)."""
+"""Fencing of the local server: deadlines, the watchdog file, persistent state, promotion and demotion (ADR 15)."""
 
 from __future__ import annotations
 

@@ -307,7 +307,7 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     """Decide whether this replica reports in the Lease that it cannot reach the holder.
 
     A holder that reaches the API server but none of its replicas keeps renewing the Lease, although clients may not
-    reach it either. To the holder, this looks the same as dead replicas. So the replicas must report it (ADR 0015).
+    reach it either. To the holder, this looks the same as dead replicas. So the replicas must report it (ADR 15).
 
     Only the best candidate reports, and only if `replicas_for_role` other replicas are cut off with it. Together, they
     must count as more than one witness. Every renewal removes the report, so a report is never stale.

@@ -1,7 +1,7 @@
 """The decisions of Lease failover, as pure functions from a `LeaseState` to one `Action`.
 
 The entry point is `decide`. This module has the rules of a primary: renew the Lease, switch over, or demote. Those of
-other members are in `replica_rules`. The package docstring and ADR 0015 give the safety argument.
+other members are in `replica_rules`. The package docstring and ADR 15 give the safety argument.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def without_automatic_failover(state: LeaseState) -> Action:
 
 
 def decide(state: LeaseState) -> Action:
-    """Return the next action of the HA loop. Pure. ADR 0015 explains why it is safe.
+    """Return the next action of the HA loop. Pure. ADR 15 explains why it is safe.
 
     An agent promotes its server only when, in this order:
 

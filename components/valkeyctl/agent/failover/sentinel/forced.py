@@ -1,4 +1,4 @@
-"""The failover that a primary's agent requests as soon as its server has exited (ADR 0016).
+"""The failover that a primary's agent requests as soon as its server has exited (ADR 16).
 
 The Sentinels would first wait for `down-after-milliseconds`.
 

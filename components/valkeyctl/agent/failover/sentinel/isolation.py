@@ -1,4 +1,4 @@
-"""The fencing of a primary that the Sentinels may replace without its knowledge (ADR 0016).
+"""The fencing of a primary that the Sentinels may replace without its knowledge (ADR 16).
 
 A failover needs enough Sentinels and a replica. A primary that still reaches the Sentinels, or all other members,
 would learn of one. A primary that reaches neither demotes itself, and `SentinelMode` assigns its role afterward.

@@ -1,4 +1,4 @@
-"""The replica's side of the tiebreaker: it observes the primary, and applies `tiebreak.decide` (ADR 0016)."""
+"""The replica's side of the tiebreaker: it observes the primary, and applies `tiebreak.decide` (ADR 16)."""
 
 from __future__ import annotations
 

@@ -175,7 +175,7 @@ class SentinelUserSync:
     def copy_default_passwords(self) -> None:
         """On a primary, copy the passwords of `default` to the Sentinels. Raises OSError or ValueError.
 
-        It has to be repeated, because a Sentinel starts without the copies (ADR 0020).
+        It has to be repeated, because a Sentinel starts without the copies (ADR 20).
         """
         if self._local.monitor.state.is_primary:
             user = desired_users(self._environment)[DEFAULT]

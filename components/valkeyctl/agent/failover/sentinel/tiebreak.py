@@ -1,4 +1,4 @@
-"""The rules that use the API server as a tiebreaker between two sides of a partition (ADR 0016). Pure.
+"""The rules that use the API server as a tiebreaker between two sides of a partition (ADR 16). Pure.
 
 They apply if one Kubernetes node or zone has enough Sentinels for a failover, as is always the case on two nodes. When
 a primary loses contact with that node, it cannot determine whether the node is down or only cut off.

@@ -1,4 +1,4 @@
-"""The check that keeps a slot migration within the memory limits and the directives of its servers (ADR 0010).
+"""The check that keeps a slot migration within the memory limits and the directives of its servers (ADR 10).
 
 A key in transit exists in several buffers at once, so it can get a server OOM-killed although the data fits. Every
 migration step therefore passes through `LargeKeyCheck`, which measures its slots before they are opened. Small keys

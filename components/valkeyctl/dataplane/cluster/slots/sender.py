@@ -1,4 +1,4 @@
-"""The transfer of the keys of open slots with `MIGRATE`, for many slots per round trip (ADR 0010).
+"""The transfer of the keys of open slots with `MIGRATE`, for many slots per round trip (ADR 10).
 
 One `MIGRATE` takes keys of only one slot, and blocks the source until the target replies or its timeout passes. In a
 plain pipeline these timeouts would add up, and a stalled target would get the source failed over. So every `MIGRATE`

@@ -1,4 +1,4 @@
-"""Rotation of the generated passwords of an instance or a Sentinel set, without a restart (ADR 0020).
+"""Rotation of the generated passwords of an instance or a Sentinel set, without a restart (ADR 20).
 
 1. Stage: store the new passwords beside the current ones in the system Secret.
 2. Wait until every ready server and Sentinel accepts them. Agents apply them to the servers, and this module to the

@@ -1,7 +1,7 @@
 """Distribution of the connection Secrets: their checks, creation and deletion, and the agents' access to the copies.
 
 `Preflight` checks and deletes them, because its state lists each one before it exists. The update of the instance
-writes them once the servers are ready. Their data never reaches Pulumi's engine (ADR 0020).
+writes them once the servers are ready. Their data never reaches Pulumi's engine (ADR 20).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The switch of `auth.passwordSecret` to another Secret or key, as when Pulumi replaces a Secret (ADR 0020).
+"""The switch of `auth.passwordSecret` to another Secret or key, as when Pulumi replaces a Secret (ADR 20).
 
 The Pods mount that Secret, so a rollout follows, in which old and new Pods have different passwords. For its duration,
 the system Secret has both, and every server accepts both. The previous Secret is never read, so it may be gone already.

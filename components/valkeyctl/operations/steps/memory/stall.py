@@ -1,4 +1,4 @@
-"""The estimate of how long writes would wait in a full sync, and the remedy for one that keeps failing (ADR 0030)."""
+"""The estimate of how long writes would wait in a full sync, and the remedy for one that keeps failing (ADR 30)."""
 
 from __future__ import annotations
 

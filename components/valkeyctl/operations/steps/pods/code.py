@@ -1,4 +1,4 @@
-"""The immutable ConfigMaps from which Pods get their code, and the deletion of unused versions (ADR 0011)."""
+"""The immutable ConfigMaps from which Pods get their code, and the deletion of unused versions (ADR 11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The wait for DNS caches, before clients are sent to a replaced Pod by its host name (ADR 0017)."""
+"""The wait for DNS caches, before clients are sent to a replaced Pod by its host name (ADR 17)."""
 
 from __future__ import annotations
 

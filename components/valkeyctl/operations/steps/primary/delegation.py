@@ -1,4 +1,4 @@
-"""The request to the primary's agent to run a switchover, so that no client waits for this process (ADR 0014)."""
+"""The request to the primary's agent to run a switchover, so that no client waits for this process (ADR 14)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The wait for one Pod with new code, before a rollout continues or an instance records a release (ADR 0017).
+"""The wait for one Pod with new code, before a rollout continues or an instance records a release (ADR 17).
 
 A server with broken code can start and synchronize within seconds, and fail only later: a liveness probe takes a minute
 or two to restart it. By then, a rollout would have replaced every copy of the data.

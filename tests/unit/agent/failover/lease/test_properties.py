@@ -96,7 +96,7 @@ def test_never_two_writable_primaries(
         world.heal()
         world.run(10.0)
         if not world.lease and world.primary is None:
-            return  # Only a primary or `pulumi up` recreates a deleted Lease (ADR 0015).
+            return  # Only a primary or `pulumi up` recreates a deleted Lease (ADR 15).
         world.assert_writes_resume()
         if not world.lossy and not is_partitioned:
             primary = world.primary
