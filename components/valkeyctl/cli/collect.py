@@ -41,7 +41,6 @@ from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
-from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ServerView
@@ -79,7 +78,7 @@ from valkeyctl.kube.pods.diagnosis import (
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.pods.orphans import mark_orphans
-from valkeyctl.kube.pods.placement import ToleranceCheck, read_nodes, zones_of
+from valkeyctl.kube.pods.placement import ToleranceCheck, placement_of, read_nodes, zones_of
 from valkeyctl.kube.pods.state import NO_WORKLOAD_REASONS, PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
 from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, published_release, read_desired_state
@@ -404,9 +403,14 @@ def _current(
     )
 
 
+def _known_zones(found: FoundInstance, read_zones: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the zones by node. Those that `pulumi up` has recorded stand in for Nodes that could not be read."""
+    return {**(found.status.zones if found.status else {}), **read_zones}
+
+
 def _tolerance(found: FoundInstance, current: Overview, observation: _Observation) -> list[Condition]:
     """Return the condition `FaultTolerant` with its remedy, if it applies."""
-    zones = {**(found.status.zones if found.status else {}), **observation.zones}
+    zones = _known_zones(found, observation.zones)
     primaries = observation.report.primaries
     check = ToleranceCheck(found.api, found.namespace, found.desired, zones)
     return [
@@ -542,7 +546,7 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
         recorded=recorded_primary(status),
     )
     pods, zones = _with_nodes(discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(access)])
-    placement = Placement({pod.member: pod.node for pod in pods if pod.node}, zones)
+    placement = placement_of(api, pods, known_zones=_known_zones(found, zones))
     return _Observation(
         observed.report,
         pods,

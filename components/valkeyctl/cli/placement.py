@@ -7,7 +7,6 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from valkeyctl.dataplane.copies import MAX_SILENCE_S
-from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.placement.moves import MovePlanner
 from valkeyctl.dataplane.placement.tolerance import RUNBOOK, Placement, Risk
 from valkeyctl.dataplane.replication.model import ReplicationView
@@ -72,22 +71,12 @@ def partition_advice(view: ReplicationView, placement: Placement, *, uses_lease:
     listed = [replica for replica in primary.replicas if view.member_at(replica.at) is not None]
     has_contact = any(not replica.online or (replica.lag_s or 0) < MAX_SILENCE_S for replica in listed)
     replicas = {member for member, server in view.nodes.items() if server.was_linked}
-    domain = _shared_domain(placement, replicas, primary.member)
+    domain = placement.single_witness(replicas, primary.member)
     is_kept = uses_lease or all(view.nodes[member].priority == 0 for member in replicas)
-    if has_contact or not domain or not is_kept:
+    if has_contact or domain is None or not domain.name or not is_kept:
         return []
     advice = (
-        f"{primary.member} has no contact with a replica, and stays the primary: all running replicas are {domain}, "
-        f"which may be the one that is cut off. Check the Pod network; see {PARTITION_GUIDE}"
+        f"{primary.member} has no contact with a replica, and stays the primary: {domain} has all running replicas, "
+        f"and may be the one that is cut off. Check the Pod network; see {PARTITION_GUIDE}"
     )
     return [advice]
-
-
-def _shared_domain(placement: Placement, replicas: Collection[Member], primary: Member) -> str:
-    """Return what makes the replicas one witness, as "on node a" or "in zone b", or "" if they are several."""
-    nodes = {placement.nodes[replica] for replica in replicas if replica in placement.nodes}
-    if len(nodes) == 1:
-        return f"on node {nodes.pop()}"
-    if placement.are_in_one_other_zone(replicas, primary):
-        return f"in zone {placement.zone_of(min(replicas))}"
-    return ""

@@ -79,7 +79,7 @@ def test_reads_fall_back_to_the_primary_without_most_sentinels(group: Replicatio
 def test_replicas_on_one_node_do_not_replace_the_primary(group: ReplicationGroup) -> None:
     node = node_with_most(sentinel_pods(group) if group.name == FAILOVER else group.pods().values())
     move_primary_off(group, node)
-    assert_primary_outlasts_partition(group, node, f"replicas are on node {node}")
+    assert_primary_outlasts_partition(group, node, f"node {node} has all running replicas")
 
 
 @pytest.mark.parametrize("name", [FAILOVER])

@@ -47,7 +47,7 @@ def set_zone(sandbox: Sandbox, node: str, zone: str) -> None:
 
 @pytest.mark.parametrize("name", [FAILOVER, REPLICA])
 def test_replicas_in_one_zone_do_not_replace_the_primary(group: ReplicationGroup) -> None:
-    assert_primary_outlasts_partition(group, "node1", "replicas are in zone zone2")
+    assert_primary_outlasts_partition(group, "node1", "zone zone2 has all running replicas")
 
 
 @pytest.mark.parametrize("name", [FAILOVER, REPLICA])

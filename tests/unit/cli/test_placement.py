@@ -71,8 +71,8 @@ def test_status_prints_the_eviction() -> None:
 @pytest.mark.parametrize(
     ("nodes", "online", "lag_s", "named"),
     [
-        pytest.param("abb", True, 20, "on node b", id="one node is cut off"),
-        pytest.param("acd", True, 20, "in zone west", id="one zone is cut off"),
+        pytest.param("abb", True, 20, "node b has all", id="one node is cut off"),
+        pytest.param("acd", True, 20, "zone west has all", id="one zone is cut off"),
         pytest.param("abc", True, 20, "", id="a failover follows"),
         pytest.param("abb", True, 1, "", id="healthy"),
         pytest.param("abb", False, 20, "", id="full sync"),

@@ -257,3 +257,28 @@ def test_survivors_must_be_enough_to_accept_writes(nodes: str, min_replicas: int
 def test_zone_tolerance_is_not_claimed_while_a_zone_is_unknown() -> None:
     placement = Placement(placement_of(RING).nodes, {"a1": "A", "b1": "B"})
     assert fault_tolerance(placement, [Member(shard, 0) for shard in RING]).reason == "SurvivesNodeLoss"
+
+
+@pytest.mark.parametrize(
+    ("nodes", "expected"),
+    [
+        ("a1 b1 b1", "node b1"),
+        ("a1 a1 a1", "node a1"),
+        ("a1 b1 ?", "node b1"),
+        ("a1 ? ?", "node "),
+        ("a1 b1 b2", "zone b"),
+        ("a1 b1 b2 ?", "zone b"),
+        ("a1 a2 a3", "None"),
+        ("a1 a2 b1", "None"),
+        ("a1 b1 c1", "None"),
+        ("a1 b1 unlabeled", "None"),
+        ("unlabeled b1 b2", "None"),
+    ],
+)
+def test_replicas_on_one_node_or_in_one_other_zone_are_one_witness(nodes: str, expected: str) -> None:
+    """The first node is the primary's. The letter of a node is its zone, and "?" is an unknown node."""
+    by_member = {Member(0, ordinal): node for ordinal, node in enumerate(nodes.split())}
+    known = {member: node for member, node in by_member.items() if node != "?"}
+    placement = Placement(known, {node: node[0] for node in known.values() if node != "unlabeled"})
+    primary, *replicas = by_member
+    assert str(placement.single_witness(replicas, primary)) == expected

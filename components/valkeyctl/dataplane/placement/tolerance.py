@@ -26,6 +26,24 @@ class Risk(StrEnum):
     MIN_REPLICAS = "TooFewReplicasToWrite"
 
 
+class DomainKind(StrEnum):
+    """The kinds of failure domains."""
+
+    NODE = "node"
+    ZONE = "zone"
+
+
+@dataclass(frozen=True)
+class Domain:
+    """A Kubernetes node or a zone. `name` is "" if it is unknown."""
+
+    kind: DomainKind
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}"
+
+
 @dataclass(frozen=True)
 class Placement:
     """The Kubernetes nodes and zones of an instance's members and Sentinels.
@@ -49,16 +67,28 @@ class Placement:
         """Return the zone of a member's node, or "" if it is unknown."""
         return self.zones.get(self.nodes.get(member, ""), "")
 
-    def are_in_one_other_zone(self, members: Collection[Member], primary: Member) -> bool:
-        """Return whether all `members` are known to share one zone, and `primary` to run in another.
+    def share_node(self, one: Member, other: Member) -> bool:
+        """Return whether two members are known to run on the same Kubernetes node."""
+        return one in self.nodes and self.nodes[one] == self.nodes.get(other)
 
-        Such members still reach each other when their zone loses the Pod network. They cannot distinguish that from
-        a fault on the primary's side, so they count as one witness (ADR 15).
+    def single_witness(self, replicas: Collection[Member], primary: Member) -> Domain | None:
+        """Return the node or zone that makes `replicas` one witness of a silent `primary`, or None if they are several.
+
+        Pods on one node or in one zone still reach each other when it loses the Pod network. They cannot distinguish
+        that from a fault on the primary's side (ADR 15).
+
+        A replica whose node is unknown never counts as a further witness. A zone counts only if it is known for all
+        members and is not the primary's, because many Kubernetes clusters have no zone labels, or only one zone.
         """
-        zones = {self.zone_of(member) for member in members}
+        nodes = {self.nodes[replica] for replica in replicas if replica in self.nodes}
+        if len(nodes) <= 1:
+            return Domain(DomainKind.NODE, min(nodes, default=""))
+        zones = {self.zones.get(node, "") for node in nodes}
         primary_zone = self.zone_of(primary)
         are_known = "" not in {*zones, primary_zone}
-        return are_known and len(zones) == 1 and primary_zone not in zones
+        if are_known and len(zones) == 1 and primary_zone not in zones:
+            return Domain(DomainKind.ZONE, min(zones))
+        return None
 
     def critical_domains(self, members: Collection[Member], needed: int = 0) -> list[tuple[str, int]]:
         """Return the fullest node and then the fullest zone, each if its loss leaves fewer than `needed` of `members`.

@@ -25,7 +25,6 @@ from valkeyctl.agent.failover.lease.state import (
 from valkeyctl.agent.member_status import PING_S, LeaseSection
 from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
 
@@ -324,18 +323,8 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     if reaches_holder or not others_agree:
         return Idle()
     witnesses = [replica.member for replica in (state.own, *others)]
-    if not _are_independent(witnesses, lease.holder.member, state.placement):
+    if state.placement.single_witness(witnesses, lease.holder.member) is not None:
         return Idle("not reporting a partition: the fault may be in the replicas' own Kubernetes node or zone")
     last_spec = replace(spec, last_primary=lease.holder.member.ordinal)
     best = elect_primary(last_spec, {**state.peers, state.me.member: state.own}, state.endpoint_of).winner
     return ReportPartition(PARTITION_REPORTED) if best == state.me.member else Idle()
-
-
-def _are_independent(replicas: list[Member], primary: Member, placement: Placement) -> bool:
-    """Return whether the replicas are known to run on several Kubernetes nodes, and do not share another zone.
-
-    Pods on one node or in one zone still reach each other when it loses its Pod network. If only they miss the primary,
-    the fault may be on their side. A failover would then discard the primary's writes, and cut off its clients.
-    """
-    nodes = {placement.nodes[replica] for replica in replicas if replica in placement.nodes}
-    return len(nodes) > 1 and not placement.are_in_one_other_zone(replicas, primary)

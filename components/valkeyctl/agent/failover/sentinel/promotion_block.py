@@ -3,14 +3,7 @@
 from __future__ import annotations
 
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
-from valkeyctl.agent.failover.sentinel.tiebreak import (
-    BlockState,
-    Observation,
-    Primary,
-    decide,
-    is_only_witness,
-    uses_tiebreaker,
-)
+from valkeyctl.agent.failover.sentinel.tiebreak import BlockState, Observation, Primary, decide, uses_tiebreaker
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
@@ -100,7 +93,10 @@ class PromotionBlock:
         pod = api.find(path_of("v1", "pods", env.namespace, pod_name(env.instance, primary)))
         if pod is None or not is_ready(pod):
             return Primary.DOWN
-        if not is_only_witness(env.member, primary, responding, self._group.placement):
+        placement = self._group.placement
+        has_second_witness = placement.single_witness([env.member, *responding], primary) is None
+        # The loss of a node's Pod network does not separate the Pods on that node.
+        if has_second_witness or placement.share_node(env.member, primary):
             return Primary.READY
         own_slice = api.find(slice_path(env.namespace, reader_slice_name(env.instance, env.member)))
         return Primary.SILENT if env.pod in pods_in(own_slice or {}) else Primary.REROUTED

@@ -12,14 +12,12 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from valkeyctl.agent.peers.dns import Location
 from valkeyctl.agent.server.state import MAX_REPLICA_LAG_S
-from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.sentinel.model import majority
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
@@ -56,20 +54,6 @@ def uses_tiebreaker(sentinels: SentinelConfig, locations: Mapping[str, Location]
         counts += Counter(location.zone for location in known).values()
     unknown = len(sentinels.addresses) - len(known)
     return max(counts, default=0) + unknown >= votes_for_failover(sentinels)
-
-
-def is_only_witness(own: Member, primary: Member, responding: Collection[Member], placement: Placement) -> bool:
-    """Return whether a network fault of this replica's Kubernetes node or zone could explain an unreachable primary.
-
-    That is the case if the primary runs on another node or in another zone, and none of the `responding` members does.
-    """
-    if placement.are_in_one_other_zone([own, *responding], primary):
-        return True
-    nodes = placement.nodes
-    own_node = nodes.get(own)
-    primary_is_remote = nodes.get(primary) != own_node
-    reaches_another_node = any(nodes.get(member, own_node) != own_node for member in responding)
-    return primary_is_remote and not reaches_another_node
 
 
 class Primary(Enum):

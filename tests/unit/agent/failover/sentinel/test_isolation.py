@@ -46,7 +46,7 @@ class Partition:
     service_moves_at: int = 60
     primary_is_ready: bool = False
     unready: range = range(0)
-    member_nodes: str = ""
+    member_nodes: str = "a2 a2 a2"
     leaves_readers_at: int = 60
 
     def _fence(self) -> tuple[IsolationFence, Mock, Mock, Mock]:
@@ -175,6 +175,7 @@ REPLICA_CASES = {
         range(32, 50),
     ),
     "no network separates it from the primary": (replace(ONLY_WITNESS, member_nodes="a2 a2 a2"), range(32, 50)),
+    "its node is unknown": (replace(ONLY_WITNESS, member_nodes="", leaves_readers_at=11), range(2, 50)),
     "its node is isolated": (ISOLATED, range(2, 50)),
     "the API server returns first": (replace(ISOLATED, without_api=range(40), primary_is_ready=True), range(2, 50)),
     "the primary was lost in an API outage": (replace(ISOLATED, without_api=range(20)), range(2, 29)),
