@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 CHECKOUT = Path(__file__).parents[2]
+MAX_LINE_LENGTH = 200
 #: A number with leading zeros, or one that does not follow a space.
 OTHER_ADR_CITATION = re.compile(r"\bADR(?: 0|-?\d)")
 
@@ -17,6 +18,12 @@ def lines_of(*patterns: str) -> dict[str, str]:
         for file in files
         for number, line in enumerate(file.read_text().splitlines(), start=1)
     }
+
+
+def test_readme_and_guides_have_no_long_lines() -> None:
+    lines = lines_of("README.md", "docs/how-to/*.md")
+    too_long = [place for place, line in lines.items() if len(line) > MAX_LINE_LENGTH]
+    assert too_long == [], "break the paragraph, or move the explanation from the cell to below its table"
 
 
 def test_adrs_are_cited_by_their_plain_number() -> None:
