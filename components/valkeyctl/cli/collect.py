@@ -45,7 +45,7 @@ from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.view import Condition, NodeView, Phase, Status
+from valkeyctl.dataplane.view import Condition, NodeView, Phase, Status, Unreachable
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, DesiredStateError, KubeError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of
@@ -246,6 +246,7 @@ class Overview:
         empty_restart: The warning that a shard has restarted without its data, or "".
         lost_writes: The warning that acknowledged writes were lost, or "".
         advisories: A warning for each vulnerable release that a server or Sentinel reports.
+        unreachable: The servers and Sentinels that could not be queried.
     """
 
     namespace: str
@@ -272,6 +273,7 @@ class Overview:
     empty_restart: str = ""
     lost_writes: str = ""
     advisories: Sequence[str] = ()
+    unreachable: Sequence[Unreachable] = ()
 
 
 def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
@@ -400,6 +402,7 @@ def _current(
         failed_process=recorded.failed_process if failure else "",
         server_version=observation.report.server_version,
         observed_at="",
+        unreachable=[outcome for outcome in observation.outcomes.values() if isinstance(outcome, Unreachable)],
     )
 
 

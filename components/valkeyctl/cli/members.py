@@ -32,6 +32,9 @@ from valkeyctl.kube.secrets import password_in_use, read_certificates
 from valkeyctl.operations.observe.limits import PodLimits
 from valkeyctl.operations.steps.auth.user_check import newline_warnings
 
+#: The reason of `CertificateValid` for a certificate that still works.
+EXPIRES_SOON = "ExpiresSoon"
+
 
 @dataclass(frozen=True)
 class MemberOverview:
@@ -266,5 +269,5 @@ def certificate_conditions(api: Api, namespace: str, secret: str | None) -> tupl
         return (Condition("CertificateValid", Status.FALSE, "Invalid", message),)
     if check.expires_at:
         message = f"the certificate in Secret '{secret}' expires on {check.expires_at}. Renew it"
-        return (Condition("CertificateValid", Status.FALSE, "ExpiresSoon", message),)
+        return (Condition("CertificateValid", Status.FALSE, EXPIRES_SOON, message),)
     return ()

@@ -11,8 +11,9 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from valkeyctl.cli.causes import Causes
 from valkeyctl.cli.collect import Overview, unhealthy_conditions
-from valkeyctl.cli.members import MemberOverview, SentinelOverview, SourceOverview
+from valkeyctl.cli.members import EXPIRES_SOON, MemberOverview, SentinelOverview, SourceOverview
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.view import Condition, Phase
@@ -21,6 +22,8 @@ from valkeyctl.operations.observe.limits import format_limit
 from valkeyctl.version import VERSION
 
 _COLORS = {"Ready": "green", "Initializing": "yellow", "Rebalancing": "yellow", "Degraded": "yellow", "Paused": "cyan"}
+#: The conditions that explain others. Each can be the cause of those after it.
+_ROOT_CAUSES = ("CertificateValid", "CodePresent", "PodsScheduled", "PodsStarted", "MembersPresent", "SentinelsPresent")
 _MAX_STEPS_SHOWN = 8
 _PIPED_WIDTH = 160
 _MIB = 1 << 20
@@ -65,11 +68,13 @@ def _show(console: Console, overview: Overview) -> None:
         console.print(Text(_source_line(overview.source)))
     if overview.backup:
         console.print(Text(overview.backup.describe()))
+    causes = Causes(overview.unreachable)
+    details = [(causes.state_once(text), style) for text, style in _detail_lines(overview)]
     if overview.members:
-        console.print(_member_table(overview.members))
+        console.print(_member_table(overview.members, causes))
     if overview.sentinels:
-        console.print(_sentinel_table(overview.sentinels))
-    for text, style in _detail_lines(overview):
+        console.print(_sentinel_table(overview.sentinels, causes))
+    for text, style in details:
         console.print(Text(f"  {text}", style=style))
     console.print()
 
@@ -92,7 +97,7 @@ def _source_line(source: SourceOverview) -> str:
     return f"{'standby' if source.standby else 'read-only copy'} of {source.address}: {', '.join(facts)}"
 
 
-def _member_table(members: Sequence[MemberOverview]) -> Table:
+def _member_table(members: Sequence[MemberOverview], causes: Causes) -> Table:
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 1))
     for column in ("pod", "role"):
         table.add_column(column, no_wrap=True)
@@ -106,7 +111,7 @@ def _member_table(members: Sequence[MemberOverview]) -> Table:
     if has_problems := any(member.problem for member in members):
         table.add_column("problem", overflow="fold")
     for member in members:
-        problem = [Text(member.problem, style="yellow")] if has_problems else []
+        problem = [Text(causes.for_table(member.pod, member.problem), style="yellow")] if has_problems else []
         table.add_row(
             member.pod,
             Text(member.role, style="" if member.role in ("primary", "replica") else "red"),
@@ -139,7 +144,7 @@ def _limit(member: MemberOverview) -> str:
     return f"{format_limit(member.memory_limit)}{share}"
 
 
-def _sentinel_table(sentinels: Sequence[SentinelOverview]) -> Table:
+def _sentinel_table(sentinels: Sequence[SentinelOverview], causes: Causes) -> Table:
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 1))
     for column in ("sentinel", "primary", "peers", "node", "zone", "version"):
         table.add_column(column, no_wrap=True)
@@ -147,7 +152,7 @@ def _sentinel_table(sentinels: Sequence[SentinelOverview]) -> Table:
         table.add_column("problem", overflow="fold")
     for sentinel in sentinels:
         peers = "" if sentinel.others is None else str(sentinel.others)
-        problem = [Text(sentinel.problem, style="yellow")] if has_problems else []
+        problem = [Text(causes.for_table(sentinel.pod, sentinel.problem), style="yellow")] if has_problems else []
         table.add_row(sentinel.pod, sentinel.watches, peers, sentinel.node, sentinel.zone, sentinel.version, *problem)
     return table
 
@@ -193,9 +198,10 @@ def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
 
 
 def _condition_lines(overview: Overview) -> Iterator[str]:
-    """Yield the unhealthy conditions, merging duplicates. Pod conditions come first, as the likely root cause."""
+    """Yield the unhealthy conditions, merging duplicates. The likely root causes come first."""
     unhealthy = unhealthy_conditions(overview.conditions)
-    causes = [condition for condition in unhealthy if condition.type in ("PodsScheduled", "PodsStarted")]
+    faults = [condition for condition in unhealthy if condition.reason != EXPIRES_SOON]
+    causes = [condition for kind in _ROOT_CAUSES for condition in faults if condition.type == kind]
     others = [condition for condition in unhealthy if condition not in causes]
     grouped: dict[tuple[str, str, str], list[str]] = {}
     for entry in (*causes, *others):
@@ -215,6 +221,7 @@ def as_json(overview: Overview) -> Any:
     """Return an instance as `status --json` prints it, without the fields that only select what to display."""
     fields = {**asdict(overview), "todo": [line.text for line in overview.todo]}
     del fields["failure_by_agent"]
+    del fields["unreachable"]
     fields["failure_of"] = fields.pop("failed_process")  # The documented key, as in the status ConfigMap.
     return camel_case(fields)
 

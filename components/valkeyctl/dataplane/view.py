@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.info import Memory, supports_atomic_migration
-from valkeyctl.dataplane.model import Endpoint, Member, service_of_host
+from valkeyctl.dataplane.model import Endpoint, Member, join_names, service_of_host
 
 
 class Role(StrEnum):
@@ -238,6 +238,19 @@ class Unreachable:
         """Return the member that could not be observed."""
         return self.endpoint.member
 
+    @property
+    def shared_cause(self) -> str:
+        """Return the cause in a form that other members can share. Errors of RBAC and TLS can name the Pod."""
+        return self.cause.replace(self.endpoint.pod, "<pod>") or self.detail
+
+
+def group_by_cause(outcomes: Iterable[Unreachable]) -> dict[str, list[Unreachable]]:
+    """Group the outcomes by their `shared_cause`, in the order of its first occurrence."""
+    groups: dict[str, list[Unreachable]] = {}
+    for outcome in outcomes:
+        groups.setdefault(outcome.shared_cause, []).append(outcome)
+    return groups
+
 
 @dataclass(frozen=True)
 class Absent:
@@ -364,7 +377,9 @@ def members_present(missing: Mapping[Member, Unreachable | Absent]) -> Condition
     absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
     unreachable = [outcome for outcome in missing.values() if not isinstance(outcome, Absent)]
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    parts += [outcome.detail for outcome in unreachable]
+    for cause, group in group_by_cause(unreachable).items():
+        pods = [outcome.endpoint.pod for outcome in group]
+        parts.append(f"{join_names(pods)}: {cause}" if len(group) > 1 else group[0].detail)
     reasons = {"".join(word.capitalize() for word in outcome.reason.split()) for outcome in unreachable}
     if absent:
         reason = "PodAbsent"
@@ -377,7 +392,11 @@ def members_present(missing: Mapping[Member, Unreachable | Absent]) -> Condition
 
 def disks_written(nodes: Iterable[ObservedServer]) -> Condition:
     """Return the PersistenceHealthy condition. It applies only to members with PVCs."""
-    failing = [f"{node.member}: {node.disk_problem}" for node in nodes if node.disk_problem]
+    members_by_problem: dict[str, list[str]] = {}
+    for node in nodes:
+        if node.disk_problem:
+            members_by_problem.setdefault(node.disk_problem, []).append(str(node.member))
+    failing = [f"{join_names(members)}: {problem}" for problem, members in members_by_problem.items()]
     if not failing:
         return Condition(PERSISTENCE_HEALTHY, Status.TRUE, "NoWriteErrors")
     message = (

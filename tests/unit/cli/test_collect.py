@@ -217,8 +217,9 @@ def test_stopped_server_is_shown_with_log_command(api: Api, fake: FakeApi, run: 
     output = run().output
     reason = "connection refused: the server is not running or not listening yet"
     (line,) = (line for line in output.splitlines() if line.startswith("sessions-s0-1 "))
-    assert line.endswith(f"  {reason}"), "the table has the Pod's name already"
-    assert f"MembersPresent is False (NotListening): sessions-s0-0 (127.0.0.1:1): {reason}; " in output
+    assert line.rstrip().endswith("  not listening")
+    assert f"MembersPresent is False (NotListening): sessions-s0-0, sessions-s0-1: {reason}\n" in output
+    assert output.count(reason) == 1
     assert "check the log: `kubectl -n valkey logs sessions-s0-0 -c server`\n" in output
     assert "check the log: `kubectl -n valkey logs sessions-s0-1 -c server`\n" in output
 
