@@ -12,7 +12,7 @@ from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_la
 from valkeyctl.dataplane.model import Migration
 from valkeyctl.kube.labels import CLUSTER, workload_name
 from valkeyctl.kube.records.desired_state import ClusterSection, layout_of
-from valkeyctl.operations.inputs.instance import InstanceInputs
+from valkeyctl.operations.inputs.props import ClusterInputs
 from valkeyctl.providers.resources.assignment import SlotAssignment
 from valkeyctl.providers.resources.base import ResourceArgs, args_of
 from valkeyctl.providers.resources.steps import ShardGuard
@@ -115,7 +115,7 @@ class ClusterServers(Servers[ClusterArgs]):
             spread_primaries=field(lambda: tuple(args.scheduling.primary_axes) or None),
             automatic_switchover=field(lambda: args.automatic_switchover),
         )
-        own = args_of(InstanceInputs)(
+        own = args_of(ClusterInputs)(
             shards=self.shards,
             code_version=self.code.version,
             migration=field(lambda: Migration(**dict(args.migration))),

@@ -24,7 +24,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.pods.selectors import Labels
 from valkeyctl.kube.records.desired_state import ReplicationSection, SentinelConfig
 from valkeyctl.kube.records.storage import Storage
-from valkeyctl.operations.inputs.instance import InstanceInputs, PodTemplate, SentinelStart
+from valkeyctl.operations.inputs.instance import CheckInputs, PodTemplate, SentinelStart
 from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
 
 from .args.deferred import lazy
@@ -122,7 +122,7 @@ class FailoverServers(GroupServers[FailoverArgs]):
         """Return the inputs of a replication group, plus the settings of its Sentinels."""
         field = self.inputs.field
         section = args_of(ReplicationSection)(sentinel=cast("SentinelConfig", self.derive(self._sentinel)))
-        own = args_of(InstanceInputs)(
+        own = args_of(CheckInputs)(
             sentinel_storage=field(self._sentinel_storage), sentinel_start=field(self._sentinel_start)
         )
         return {**super().resource_args(), **section, **own}

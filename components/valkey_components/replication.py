@@ -10,8 +10,7 @@ from pulumi import Alias, ResourceOptions
 
 from valkeyctl.kube.labels import FAILOVER, REPLICA, primary_service_name, replicas_service_name
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig
-from valkeyctl.operations.inputs.instance import InstanceInputs
-from valkeyctl.operations.inputs.props import SwitchoverSpec
+from valkeyctl.operations.inputs.props import GroupInputs, SwitchoverSpec
 from valkeyctl.providers.resources.assignment import PrimaryAssignment
 from valkeyctl.providers.resources.base import ResourceArgs, args_of
 
@@ -117,7 +116,7 @@ class GroupServers(Servers[GroupArgsT_co]):
             source=field(self._source),
             zone_hints=field(lambda: bool(args.networking.access.traffic_distribution) or None),
         )
-        own = args_of(InstanceInputs)(
+        own = args_of(GroupInputs)(
             architecture=self.architecture,
             switchover=field(self._switchover),
             promotion_token=field(lambda: args.standby and args.standby.promotion_token),

@@ -12,7 +12,7 @@ from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
-from valkeyctl.operations.inputs.instance import InstanceInputs, PodTemplate, StartInputs
+from valkeyctl.operations.inputs.instance import CheckInputs, PodTemplate, StartInputs
 from valkeyctl.operations.inputs.props import SentinelInputs
 from valkeyctl.providers.resources.assignment import SentinelMonitor
 from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
@@ -197,7 +197,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         args = self._args
         field = inputs.field
         dns_names = sentinel_certificate_names(name, args.replicas)
-        return args_of(InstanceInputs)(
+        return args_of(CheckInputs)(
             owner=self._identity.owner,
             namespace=as_field(args.namespace),
             instance=name,

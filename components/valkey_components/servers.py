@@ -34,8 +34,8 @@ from valkeyctl.kube.records.desired_state import (
     ConnectionSecretSpec,
 )
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.operations.inputs.instance import InstanceInputs, PodTemplate, TlsInputs
-from valkeyctl.operations.inputs.props import ExtraCopyMode
+from valkeyctl.operations.inputs.instance import CheckInputs, PodTemplate, TlsInputs
+from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
 
 from .args.cluster import ClusterArgs
@@ -227,7 +227,7 @@ class Servers(Generic[ArgsT_co]):
         """Return the inputs of the dynamic resources. A subclass adds those of its topology."""
         args = self.args
         field = self.inputs.field
-        return args_of(InstanceInputs)(
+        update = args_of(AssignmentInputs)(
             owner=self.identity.owner,
             namespace=as_field(args.namespace),
             instance=self.instance,
@@ -256,6 +256,8 @@ class Servers(Generic[ArgsT_co]):
             volumes=field(lambda: workloads.volumes_of(args.persistence)),
             backup_location=field(lambda: args.backup and location_of(args.backup.destination, self.instance)),
             bootstrap=field(lambda: bootstrap_input(self.instance, args)),
+        )
+        checks = args_of(CheckInputs)(
             pod_templates=field(self._pod_templates),
             job_templates=field(
                 lambda: tuple(PodTemplate(name, "", spec()) for name, spec in self.cron_jobs().items())
@@ -269,6 +271,7 @@ class Servers(Generic[ArgsT_co]):
             client_secret=field(lambda: {"secretName": self.password.name, "key": self.password.key}),
             has_bootstrap=args.bootstrap_job is not None,
         )
+        return {**update, **checks}
 
     def tls_input(self) -> TlsInputs | None:
         """Return the `tls` input of `Preflight` and `IssuedCertificate`."""

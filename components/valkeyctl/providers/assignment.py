@@ -29,6 +29,8 @@ from valkeyctl.operations.inputs.props import (
     input_keys,
     instance_ref_of,
     is_unknown,
+    parse_cluster_inputs,
+    parse_group_inputs,
     parse_inputs,
 )
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites
@@ -189,7 +191,8 @@ class SlotAssignmentProvider(AssignmentProvider):
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired cluster. It records whether this update moves slots or raises `maxmemory`."""
         change = SpecChange.of(olds, news)
-        desired = replace(change.new, layout_changed=bool(change.moving), maxmemory_raised=change.raises_maxmemory)
+        desired = parse_cluster_inputs(layout.as_planned(news), olds)
+        desired = replace(desired, layout_changed=bool(change.moving), maxmemory_raised=change.raises_maxmemory)
         return ClusterTopology(desired)
 
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
@@ -218,7 +221,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
 
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired replication group, with the Sentinels that monitored it before."""
-        return ReplicationTopology(parse_inputs(news, olds))
+        return ReplicationTopology(parse_group_inputs(news, olds))
 
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Log a planned bootstrap or change of the source. `Preflight` checks the running instance."""

@@ -24,7 +24,7 @@ from valkeyctl.kube.records.desired_state import (
     render_desired_state,
     write_desired_state,
 )
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import ClusterInputs
 
 PATH = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
 OWNER = "acme/valkey/prod/sessions"
@@ -65,7 +65,9 @@ def test_healing_is_off_when_disabled_or_paused() -> None:
 
 def test_allow_data_loss_and_kubeconfig_are_not_published(api: Api, fake: FakeApi) -> None:
     state = cluster_state(OWNER, SPEC)
-    write_desired_state(api, "valkey", AssignmentInputs(**vars(state), allow_data_loss=True, kubeconfig="very-secret"))
+    values = {key: value for key, value in vars(state).items() if key != "replication"}
+    inputs = ClusterInputs(**values, allow_data_loss=True, kubeconfig="very-secret")
+    write_desired_state(api, "valkey", inputs)
     assert not re.search("allow_data_loss|very-secret", fake.objects[PATH]["data"][KEY])
     assert read_desired_state(api, "valkey", "sessions") == cluster_state(OWNER, SPEC)
 

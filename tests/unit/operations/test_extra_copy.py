@@ -17,7 +17,7 @@ from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
-from valkeyctl.operations.inputs.props import AssignmentInputs, ExternalAccess, ExtraCopyMode
+from valkeyctl.operations.inputs.props import ExternalAccess, ExtraCopyMode, GroupInputs
 from valkeyctl.operations.observe import temporary_replicas
 from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.plan.rollout import await_extra_copies
@@ -26,7 +26,7 @@ from valkeyctl.operations.plan.temporary_replicas import needs_extra_copy
 from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError, RoomWatch
 from valkeyctl.providers.preflight import PreflightProvider
 
-DESIRED = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, extra_copy=ExtraCopyMode.PREFERRED)
+DESIRED = GroupInputs(namespace="valkey", instance="sessions", replicas=1, extra_copy=ExtraCopyMode.PREFERRED)
 OUTDATED = pod_of(Member(0, 1), outdated=True)
 EXTRA = Member(0, 2)
 Fields = dict[str, Any]

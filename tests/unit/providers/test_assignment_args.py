@@ -6,7 +6,7 @@ from valkey_components import ClusterArgs, FailoverArgs
 from valkey_components.cluster import ClusterServers
 from valkey_components.failover import FailoverServers
 from valkey_components.inputs import Inputs
-from valkeyctl.operations.inputs.instance import InstanceInputs
+from valkeyctl.operations.inputs.instance import CheckInputs
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, input_keys
 from valkeyctl.providers.resources.base import args_of
 
@@ -21,4 +21,4 @@ def test_every_input_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_input_without_a_field_is_rejected() -> None:
     with pytest.raises(KeyError, match="replicaCount"):
-        args_of(InstanceInputs)(replicaCount=1)  # pyright: ignore[reportCallIssue]
+        args_of(CheckInputs)(replicaCount=1)  # pyright: ignore[reportCallIssue]

@@ -229,10 +229,15 @@ class ReplicationSection:
     def __post_init__(self) -> None:
         _require_positive("automatic_failover_s", self.automatic_failover_s)
 
+    @property
+    def monitored_by(self) -> SentinelConfig | None:
+        """The Sentinels that must monitor the group now. They would fail over a group that replicates a source."""
+        return self.sentinel if self.source is None else None
+
 
 @dataclass(frozen=True, kw_only=True)
-class DesiredState:
-    """The desired state of an instance, as `pulumi up` publishes it.
+class CommonState:
+    """The part of the desired state that every topology has.
 
     Attributes:
         owner: The owner annotation of the instance's objects.
@@ -275,26 +280,21 @@ class DesiredState:
     has_extra_copy: bool = field(default=False, metadata=COMPUTED)
     release: str = field(default="", metadata=COMPUTED)
     external: Mapping[str, ExternalAddress] | None = field(default=None, metadata=COMPUTED)
-    cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
-    replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
 
     def __post_init__(self) -> None:
         if not 1 <= self.shards <= MAX_SHARDS:
             raise ValueError(f"shards must be 1 to {MAX_SHARDS}, got {self.shards}")
         if not 0 <= self.replicas <= MAX_REPLICAS:
             raise ValueError(f"replicas must be 0 to {MAX_REPLICAS}, got {self.replicas}")
-        if self.primary is not None and not 0 <= self.primary <= self.replicas:
-            raise ValueError(f"the primary {Member(0, self.primary)} is not a member")
 
-    def published(self, *, formed: bool) -> DesiredState:
-        """Return a copy with the given `formed`, and without the fields of a subclass, which must never be stored."""
-        values: dict[str, Any] = {field.name: getattr(self, field.name) for field in fields(DesiredState)}
+    def published(self, *, formed: bool = False) -> DesiredState:
+        """Return the state for the agents, with the given `formed`.
+
+        Of the fields of a subclass, it has only the section of the topology. The others must never be stored.
+        """
+        values: dict[str, Any] = {field.name: getattr(self, field.name, None) for field in fields(DesiredState)}
         values["formed"] = formed
         return DesiredState(**values)
-
-    def with_source(self, source: SourceConfig) -> DesiredState:
-        """Return a copy of a replication group's state that replicates `source`."""
-        return replace(self, replication=self.replication and replace(self.replication, source=source))
 
     @property
     def may_heal(self) -> bool:
@@ -305,21 +305,6 @@ class DesiredState:
     def is_redundant(self) -> bool:
         """Whether the spec has enough members to survive the loss of any one."""
         return self.replicas > 0 and (self.architecture != CLUSTER or self.shards >= _MIN_VOTERS)
-
-    @property
-    def protects_majority(self) -> bool:
-        """Whether a cluster's primaries move when the loss of one node or zone would cost their majority."""
-        return self.cluster is not None and self.cluster.automatic_switchover and self.is_redundant
-
-    @property
-    def primaries(self) -> Mapping[int, int]:
-        """The ordinal of a cluster's pinned primary, by shard."""
-        return {} if self.cluster is None else self.cluster.primary_ordinals
-
-    @property
-    def spread_primaries(self) -> tuple[str, ...]:
-        """The axes across which a cluster's primaries are spread evenly. See `ClusterSection`."""
-        return () if self.cluster is None else self.cluster.spread_primaries
 
     @property
     def conditions(self) -> tuple[Condition, ...]:
@@ -355,6 +340,38 @@ class DesiredState:
     def announced(self) -> Mapping[Member, Address]:
         """The addresses by which a replication group's members and Sentinels know a member, if not by its DNS name."""
         return {member: Address(address.host, address.port) for member, address in self.external_members.items()}
+
+
+@dataclass(frozen=True, kw_only=True)
+class DesiredState(CommonState):
+    """The desired state of an instance, as `pulumi up` publishes it. Only the section of its topology is set."""
+
+    cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
+    replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if self.primary is not None and not 0 <= self.primary <= self.replicas:
+            raise ValueError(f"the primary {Member(0, self.primary)} is not a member")
+
+    def with_source(self, source: SourceConfig) -> DesiredState:
+        """Return a copy of a replication group's state that replicates `source`."""
+        return replace(self, replication=self.replication and replace(self.replication, source=source))
+
+    @property
+    def protects_majority(self) -> bool:
+        """Whether a cluster's primaries move when the loss of one node or zone would cost their majority."""
+        return self.cluster is not None and self.cluster.automatic_switchover and self.is_redundant
+
+    @property
+    def primaries(self) -> Mapping[int, int]:
+        """The ordinal of a cluster's pinned primary, by shard."""
+        return {} if self.cluster is None else self.cluster.primary_ordinals
+
+    @property
+    def spread_primaries(self) -> tuple[str, ...]:
+        """The axes across which a cluster's primaries are spread evenly. See `ClusterSection`."""
+        return () if self.cluster is None else self.cluster.spread_primaries
 
     @property
     def layout(self) -> Layout:
@@ -399,8 +416,8 @@ class DesiredState:
 
     @property
     def monitored_by(self) -> SentinelConfig | None:
-        """The Sentinels that must monitor the group now. They would fail over a group that replicates a source."""
-        return self.sentinel_config if self.source is None else None
+        """The Sentinels that must monitor the group now. See `ReplicationSection`."""
+        return None if self.replication is None else self.replication.monitored_by
 
     @property
     def source(self) -> SourceConfig | None:

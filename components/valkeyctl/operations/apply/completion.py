@@ -93,7 +93,7 @@ def _with_tolerance(health: Health, updater: AnyUpdater, context: UpdateContext)
     """Add the condition `FaultTolerant`, and warn of a new risk."""
     session = updater.session
     previous = context.previous or InstanceStatus("")
-    check = ToleranceCheck(context.api, session.ref.namespace, session.desired)
+    check = ToleranceCheck(context.api, session.ref.namespace, session.desired.published())
     pods = updater.watch.read_pods(session.members)
     tolerance = check.conditions(health.phase, health.primaries, pods)
     is_new = tolerance != tolerance_in(previous.conditions)

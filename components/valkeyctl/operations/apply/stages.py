@@ -12,7 +12,7 @@ from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.operations.apply.fallback import check_fallback, was_foreseen
 from valkeyctl.operations.apply.publication import ActiveSpec, await_aofs
-from valkeyctl.operations.inputs.props import ExtraCopyMode
+from valkeyctl.operations.inputs.props import ClusterInputs, ExtraCopyMode
 from valkeyctl.operations.observe.instance import ObservedPods, observe_pods
 from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.observe.resize import (
@@ -193,7 +193,8 @@ class StageRunner:
         desired = self.active.desired
         reporter = self._context.reporter
         label_temporary_pods(self._discovery, desired)  # For `make_room` and `clean_up_temporary_replicas`.
-        if primary := move_primaries(desired.ref, replicas, self.active.updater, is_cluster=bool(desired.cluster)):
+        is_cluster = isinstance(desired, ClusterInputs)
+        if primary := move_primaries(desired.ref, replicas, self.active.updater, is_cluster=is_cluster):
             reporter.write(replace(reporter.status, primaries={"s0": pod_name(desired.instance, primary)}))
 
     def _publish(self, overrides: SpecOverrides) -> ActiveSpec:

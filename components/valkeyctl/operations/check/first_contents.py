@@ -42,12 +42,12 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
     spec = desired.bootstrap
     location = desired.backup_location
     restores_own_latest = spec is not None and spec.backup == LATEST and spec.location == location
-    if desired.source is not None or restores_own_latest:
+    if desired.published().source is not None or restores_own_latest:
         return
     backups = _earlier_backups(desired, api, engine) if location else {}
     if spec is None:
         outcome = "start empty"
-        expects_data = location or desired.persistent or desired.bootstrapped
+        expects_data = location or desired.persistent or desired.previous_bootstrap.completed
         is_loss = bool(backups or (is_lost and expects_data))
     else:
         outcome = f"be filled from {spec.origin}"
@@ -57,7 +57,7 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
     cause = _describe_backups(backups, location)
     # A new `bootstrap` shows that the user has chosen the contents. One that was in the spec before the loss does not,
     # because the instance may have taken newer backups since.
-    if desired.allow_data_loss or (spec is not None and spec.origin != desired.previous_origin):
+    if desired.allow_data_loss or (spec is not None and spec.origin != desired.previous_bootstrap.requested):
         engine.warn(f"{desired.instance} existed before, and will {outcome}: {cause}")
         return
     restore = "`bootstrap: {backup: {name: <backup>}}`" if backups else "`bootstrap` to a copy of the data"

@@ -22,7 +22,7 @@ from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, 
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.check.temporary_replicas import foreseen_plan
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
-from valkeyctl.operations.inputs.props import Props, is_unknown, parse_inputs
+from valkeyctl.operations.inputs.props import Props, is_unknown, parse_cluster_inputs
 from valkeyctl.operations.inputs.session import api_server_of, read_published_state
 from valkeyctl.operations.steps.teardown import RETAINED_STATE_ANNOTATION
 
@@ -35,10 +35,10 @@ def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dic
 
     The inputs are returned unchanged while `shards` or `slots` is unknown.
     """
-    new = parse_inputs(news)
-    if new.unknown & {"shards", "slots"}:
+    new = parse_cluster_inputs(news)
+    if is_unknown([news.get("shards"), news.get("slots")]):
         return dict(news)
-    return {**news, "layout": _plan_layout(new.shards, new.slots, current_layout(olds, live))}
+    return {**news, "layout": _plan_layout(new.shards, new.cluster.slots, current_layout(olds, live))}
 
 
 def _plan_layout(shards: int, slots: Mapping[str, str] | None, previous: Layout | None) -> Mapping[str, str]:

@@ -24,18 +24,19 @@ from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.records.storage import storage_from
 from valkeyctl.kube.secrets import is_pod_running, running_servers
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.instance import InstanceInputs, PodTemplate, SentinelStart
+from valkeyctl.operations.inputs.instance import CheckInputs, PodTemplate, SentinelStart
 from valkeyctl.operations.inputs.props import (
     WRITE_RETRY_S,
     Props,
     decode_inputs,
+    is_unknown,
     known_props,
     owners,
 )
 from valkeyctl.operations.inputs.session import kube_client
 
 
-class PreflightInputs(InstanceInputs):
+class PreflightInputs(CheckInputs):
     """The record with the clients that the checks and preparations use. It adds no field."""
 
     @property
@@ -74,6 +75,7 @@ def parse_preflight(props: Props) -> PreflightInputs:
             "settings": {"live": props.get("settings")},
             "has_extra_copy": None,
         },
+        unknown=frozenset(key for key, value in props.items() if is_unknown(value)),
         objects=tuple(ObjectRef(o["apiVersion"], o["kind"], o["name"]) for o in props.get("objects") or ()),
         pod_templates=_templates(known.get("pod_templates")),
         job_templates=_templates(known.get("job_templates")),

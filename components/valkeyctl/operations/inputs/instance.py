@@ -1,8 +1,4 @@
-"""The one record that leads from a component to the operations (ADR 34). Pure.
-
-Each field is declared once, in the class of its last reader: `DesiredState` for the agents, `AssignmentInputs` for
-`pulumi up`, and `InstanceInputs` for the checks alone. Each class extends the previous one.
-"""
+"""The inputs of `Preflight`. Pure. `props.py` has those of the assignments."""
 
 from __future__ import annotations
 
@@ -20,14 +16,10 @@ from valkeyctl.kube.labels import (
     sentinel_set_name,
 )
 from valkeyctl.kube.ownership import ObjectRef
-from valkeyctl.kube.records.desired_state import (
-    SecretReference,
-)
+from valkeyctl.kube.records.desired_state import COMPUTED, DesiredState, SecretReference
 from valkeyctl.kube.records.serialization import JSON_KEY
 from valkeyctl.kube.records.storage import Storage
-from valkeyctl.operations.inputs.props import (
-    AssignmentInputs,
-)
+from valkeyctl.operations.inputs.props import SharedInputs
 
 
 class PodTemplate(NamedTuple):
@@ -85,13 +77,14 @@ class SentinelStart:
 
 
 @dataclass(frozen=True, kw_only=True)
-class InstanceInputs(AssignmentInputs):
-    """Everything that a component passes to its dynamic resources. Only `Preflight` receives the fields added here.
+class CheckInputs(SharedInputs, DesiredState):
+    """The inputs of `Preflight`. One resource type serves all topologies, so the record may have either section.
 
     A property that is missing, as in the state of an earlier release, or unknown has its default. The
     `architecture` `sentinel` means a standalone set of Sentinels, which skips the checks and steps for servers.
 
     Attributes:
+        unknown: The names of the properties that are unknown in this preview.
         former_owners: The previous names of a renamed stack.
         component_names: The component's resource name, then those in its aliases. Empty for only `name_argument`.
         objects: The Kubernetes objects that the instance writes. A name may be unknown.
@@ -108,6 +101,7 @@ class InstanceInputs(AssignmentInputs):
             of an instance with servers have it.
     """
 
+    unknown: frozenset[str] = field(default=frozenset(), metadata=COMPUTED)
     former_owners: tuple[str, ...] = ()
     component_names: tuple[str, ...] = ()
     objects: tuple[ObjectRef, ...] = ()
@@ -144,6 +138,16 @@ class InstanceInputs(AssignmentInputs):
     def is_replication_group(self) -> bool:
         """Whether the topology is `replica` or `failover`."""
         return self.architecture in (REPLICA, FAILOVER)
+
+    @property
+    def cluster_shards(self) -> int | None:
+        """The number of shards, or None unless this is a cluster."""
+        return None if self.cluster is None else self.shards
+
+    @property
+    def slots(self) -> Mapping[str, str] | None:
+        """The layout that the user wrote, if any. See `ClusterSection`."""
+        return None if self.cluster is None else self.cluster.slots
 
     @property
     def claims(self) -> list[ObjectRef]:

@@ -1,4 +1,14 @@
-"""The properties of the dynamic resources as typed values, and their comparison. Pure."""
+"""The properties of the dynamic resources as typed values, and their comparison. Pure.
+
+A function takes the first of these records that has the fields it reads (ADR 34):
+
+    InstanceRef         where an instance is, and how to connect to it
+    SharedInputs        what both `Preflight` and the assignments receive
+    AssignmentInputs    what an update of any topology needs
+    ClusterInputs       the inputs of `SlotAssignment`, or else `GroupInputs`, those of `PrimaryAssignment`
+
+`CheckInputs` in `instance.py` has the inputs of `Preflight`.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +18,7 @@ from enum import Enum
 from typing import Any, TypeVar
 
 from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.dataplane.cluster.slots.layout import Layout
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, ExternalAddress, Migration
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.api.objects import AddedMetadata
@@ -16,19 +27,21 @@ from valkeyctl.kube.pods.size import Size
 from valkeyctl.kube.records.desired_state import (
     COMPUTED,
     ClusterSection,
-    DesiredState,
+    CommonState,
     GroupMembers,
     ReplicationSection,
     SecretReference,
     SentinelConfig,
     SourceConfig,
+    layout_of,
 )
 from valkeyctl.kube.records.serialization import decode, json_key
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
 
 Props = Mapping[str, Any]
 RecordT = TypeVar("RecordT", bound="InstanceRef")
-InputsT = TypeVar("InputsT", bound="AssignmentInputs")
+InputsT = TypeVar("InputsT", bound="SharedInputs")
+AssignmentT = TypeVar("AssignmentT", bound="AssignmentInputs")
 
 #: How long a write is retried while the API server does not respond.
 WRITE_RETRY_S = 10.0
@@ -222,13 +235,10 @@ class BootstrapSpec:
 
 
 @dataclass(frozen=True, kw_only=True)
-class AssignmentInputs(DesiredState, InstanceRef):
-    """The desired state, with the inputs that only `pulumi up` uses. The fields added here are never published.
-
-    Each field is an input of the dynamic resource, and so is each field of the two sections. See `input_keys`.
+class SharedInputs(CommonState, InstanceRef):
+    """The inputs of any topology that both the checks and the update read. The fields added here are never published.
 
     Attributes:
-        unknown: The names of the properties that are unknown in this preview. Their fields have the defaults.
         timeout_s: The seconds for which an update of the instance may make no progress (ADR 3). Pulumi's
             custom timeouts do not reach a dynamic provider.
         allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
@@ -240,30 +250,10 @@ class AssignmentInputs(DesiredState, InstanceRef):
         version: The Valkey version according to the image, or "" if it is unknown.
         access: The Services for outside clients, from which an update reads `external`.
         settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
-        memory_limit: The memory limit of a server in bytes, or None.
         size: The CPU and memory of a server, under `requests` and `limits`.
-        modules: The paths of the modules that every server must have loaded.
-        rotate: The value of `auth.rotate`. A new one causes an update, which writes the connection Secrets.
         volumes: The members' volumes, or None to leave them as they are.
-        code_version: The value of `CODE_ANNOTATION` in a cluster's Pod templates.
-        migration: A cluster's slot migration settings.
-        prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
-        parallel_shards: The number of shards whose Pods a rollout replaces at the same time, or None for the default.
-        switchover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
-        promotion_token: The value of `standby.promotionToken`, or "".
-        bootstrap: The data with which to fill the instance once.
-        bootstrapped: The origin of the complete bootstrap according to Pulumi's state, or "".
-        restore_tokens: The tokens of the finished restores in place according to Pulumi's state.
-        backup_location: The URL of `backup.destination`, or "" without `backup`.
-        previous_origin: The origin in the `bootstrap` key of the last successful update, or "".
-        previous_sentinel_config: The previous Sentinels according to Pulumi's state.
-        previous_source: The source that the instance replicated according to Pulumi's state.
-        previous_switchover: The token of the switchover that is done according to Pulumi's state, or "".
-        layout_changed: Whether the layout has changed since the cluster was last Ready.
-        maxmemory_raised: Whether `maxmemory` has been raised since the cluster was last Ready.
     """
 
-    unknown: frozenset[str] = field(default=frozenset(), metadata=COMPUTED)
     namespace: str = ""
     replicas: int = 0
     timeout_s: float = 600.0
@@ -275,42 +265,13 @@ class AssignmentInputs(DesiredState, InstanceRef):
     version: str = ""
     access: ExternalAccess | None = None
     settings: Mapping[str, Mapping[str, str]] | None = None
-    memory_limit: int | None = None
     size: Size = field(default_factory=dict[str, Mapping[str, str]])
-    modules: Sequence[str] = ()
-    rotate: str = ""
     volumes: Storage | None = None
-    code_version: str = ""
-    migration: Migration = field(default_factory=Migration)
-    prefer_ordinal_zero: bool = False
-    parallel_shards: int | None = None
-    switchover: SwitchoverSpec | None = None
-    promotion_token: str = ""
-    bootstrap: BootstrapSpec | None = None
-    bootstrapped: str = field(default="", metadata=COMPUTED)
-    restore_tokens: tuple[str, ...] = field(default=(), metadata=COMPUTED)
-    backup_location: str = ""
-    previous_origin: str = field(default="", metadata=COMPUTED)
-    previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
-    previous_source: SourceConfig | None = field(default=None, metadata=COMPUTED)
-    previous_switchover: str = field(default="", metadata=COMPUTED)
-    layout_changed: bool = field(default=False, metadata=COMPUTED)
-    maxmemory_raised: bool = field(default=False, metadata=COMPUTED)
 
     @property
     def ref(self) -> InstanceRef:
         """The instance's location."""
         return instance_ref_of(vars(self))
-
-    @property
-    def cluster_shards(self) -> int | None:
-        """The number of shards, or None unless this is a cluster."""
-        return None if self.cluster is None else self.shards
-
-    @property
-    def slots(self) -> Mapping[str, str] | None:
-        """The layout that the user wrote, if any. See `ClusterSection`."""
-        return None if self.cluster is None else self.cluster.slots
 
     @property
     def storage(self) -> Storage:
@@ -322,14 +283,101 @@ class AssignmentInputs(DesiredState, InstanceRef):
         """The directives that every running server must have, in the form that `CONFIG GET` returns."""
         return (self.settings or {}).get("live") or {}
 
+
+@dataclass(frozen=True)
+class PreviousBootstrap:
+    """The bootstraps of earlier updates, according to Pulumi's state.
+
+    Attributes:
+        requested: The origin in the `bootstrap` key of the last successful update, or "".
+        completed: The origin of the complete bootstrap, or "".
+        tokens: The tokens of the finished restores in place.
+    """
+
+    requested: str = ""
+    completed: str = ""
+    tokens: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class AssignmentInputs(SharedInputs):
+    """The inputs that `SlotAssignment` and `PrimaryAssignment` have in common.
+
+    Attributes:
+        memory_limit: The memory limit of a server in bytes, or None.
+        modules: The paths of the modules that every server must have loaded.
+        rotate: The value of `auth.rotate`. A new one causes an update, which writes the connection Secrets.
+        backup_location: The URL of `backup.destination`, or "" without `backup`.
+        bootstrap: The data with which to fill the instance once.
+    """
+
+    memory_limit: int | None = None
+    modules: Sequence[str] = ()
+    rotate: str = ""
+    backup_location: str = ""
+    bootstrap: BootstrapSpec | None = None
+    previous_bootstrap: PreviousBootstrap = field(default=PreviousBootstrap(), metadata=COMPUTED)
+
     @property
     def announces_pod_names(self) -> bool:
         """Whether clients connect to the Pods' host names. Lettuce and valkey-glide do so in any cluster."""
-        return (self.replication is None or bool(self.monitored_by)) and not self.external_members
+        return not self.external_members
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClusterInputs(AssignmentInputs):
+    """The inputs of `SlotAssignment`.
+
+    Attributes:
+        code_version: The value of `CODE_ANNOTATION` in the Pod templates.
+        migration: The slot migration settings.
+        prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
+        parallel_shards: The number of shards whose Pods a rollout replaces at the same time, or None for the default.
+        layout_changed: Whether the layout has changed since the cluster was last Ready.
+        maxmemory_raised: Whether `maxmemory` has been raised since the cluster was last Ready.
+    """
+
+    cluster: ClusterSection = field(default_factory=lambda: ClusterSection(layout={}), metadata=COMPUTED)
+    code_version: str = ""
+    migration: Migration = field(default_factory=Migration)
+    prefer_ordinal_zero: bool = False
+    parallel_shards: int | None = None
+    layout_changed: bool = field(default=False, metadata=COMPUTED)
+    maxmemory_raised: bool = field(default=False, metadata=COMPUTED)
+
+    @property
+    def layout(self) -> Layout:
+        """The planned slots of each shard, which the properties have only after `check`. Raises InvalidSlotsError."""
+        return layout_of(self.cluster.layout)
+
+
+@dataclass(frozen=True, kw_only=True)
+class GroupInputs(AssignmentInputs):
+    """The inputs of `PrimaryAssignment`.
+
+    Attributes:
+        switchover: The requested switchover. Mutually exclusive with `replication.primary_ordinal`.
+        promotion_token: The value of `standby.promotionToken`, or "".
+        previous_sentinel_config: The previous Sentinels according to Pulumi's state.
+        previous_source: The source that the instance replicated according to Pulumi's state.
+        previous_switchover: The token of the switchover that is done according to Pulumi's state, or "".
+    """
+
+    replication: ReplicationSection = field(default_factory=ReplicationSection, metadata=COMPUTED)
+    switchover: SwitchoverSpec | None = None
+    promotion_token: str = ""
+    previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
+    previous_source: SourceConfig | None = field(default=None, metadata=COMPUTED)
+    previous_switchover: str = field(default="", metadata=COMPUTED)
+
+    @property
+    def announces_pod_names(self) -> bool:
+        """Whether clients connect to the Pods' host names, which only the Sentinels give them."""
+        return self.replication.monitored_by is not None and not self.external_members
 
     @property
     def group(self) -> GroupMembers:
-        """The addresses of a replication group's desired members."""
+        """The addresses of the desired members."""
         return GroupMembers(
             self.namespace, self.instance, self.replicas, self.port, self.cluster_domain, self.announced
         )
@@ -337,7 +385,7 @@ class AssignmentInputs(DesiredState, InstanceRef):
 
 @dataclass(frozen=True, kw_only=True)
 class SentinelInputs(InstanceRef):
-    """The inputs of `SentinelMonitor`: the desired state of the Sentinel Pods. See also `AssignmentInputs`.
+    """The inputs of `SentinelMonitor`: the desired state of the Sentinel Pods. See also `SharedInputs`.
 
     Attributes:
         set_name: The name of the StatefulSet, whose update strategy must be `OnDelete`.
@@ -354,10 +402,15 @@ class SentinelInputs(InstanceRef):
     volumes: Storage | None = None
 
 
+def keys_of(*records: type[Any]) -> tuple[str, ...]:
+    """Return the input names of the fields of the dataclasses `records`. A computed field is no input."""
+    inputs = (field for record in records for field in fields(record) if field.metadata != COMPUTED)
+    return tuple(dict.fromkeys(map(json_key, inputs)))
+
+
 def input_keys() -> tuple[str, ...]:
     """Return the inputs of `SlotAssignment` and `PrimaryAssignment`. A change of any of them requires an update."""
-    records = (AssignmentInputs, ClusterSection, ReplicationSection)
-    return tuple(json_key(field) for record in records for field in fields(record) if field.metadata != COMPUTED)
+    return keys_of(ClusterInputs, ClusterSection, GroupInputs, ReplicationSection)
 
 
 def decode_inputs(kind: type[InputsT], props: Props, **converted: Any) -> InputsT:
@@ -371,30 +424,52 @@ def decode_inputs(kind: type[InputsT], props: Props, **converted: Any) -> Inputs
         section = {"replication": {**known, "sentinel": sentinel}}
     elif architecture == CLUSTER and known.keys() & {"shards", "layout"}:  # A new resource has no old properties.
         section = {"cluster": {"layout": {}, **known}}
-    unknown = frozenset(key for key, value in props.items() if is_unknown(value))
-    return decode_props(kind, known | section, unknown=unknown, switchover=_parse_switchover(known), **converted)
+    return decode_props(kind, known | section, **converted)
 
 
-def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
-    """Parse the properties of an assignment. A cluster has its `layout` only after `check`.
+def parse_inputs(props: Props, olds: Props | None = None) -> ClusterInputs | GroupInputs:
+    """Parse the properties of an assignment of any topology.
 
     `olds` are the resource's previous outputs. Raises DecodeError if a property has the wrong type.
     """
-    decoded = decode_inputs(AssignmentInputs, {key: props.get(key) for key in (*input_keys(), "layout")})
-    namespace = decoded.namespace
+    if props.get("architecture") in (REPLICA, FAILOVER):
+        return parse_group_inputs(props, olds)
+    return parse_cluster_inputs(props, olds)
+
+
+def parse_cluster_inputs(props: Props, olds: Props | None = None) -> ClusterInputs:
+    """Parse the properties of `SlotAssignment`. See `parse_inputs`."""
+    return _parse_assignment(ClusterInputs, props, known_props(olds or {}))
+
+
+def parse_group_inputs(props: Props, olds: Props | None = None) -> GroupInputs:
+    """Parse the properties of `PrimaryAssignment`. See `parse_inputs`."""
     olds = known_props(olds or {})
-    previous_bootstrap: Props = olds.get("bootstrap") or {}
     previous_switchover = None if olds.get("paused") else _parse_switchover(olds)
+    return _parse_assignment(
+        GroupInputs,
+        props,
+        olds,
+        switchover=_parse_switchover(known_props(props)),
+        previous_switchover=previous_switchover.token if previous_switchover else "",
+        previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace),
+        previous_source=decode(SourceConfig, olds["source"]) if olds.get("source") else None,
+    )
+
+
+def _parse_assignment(kind: type[AssignmentT], props: Props, olds: Props, **converted: Any) -> AssignmentT:
+    decoded = decode_inputs(kind, {key: props.get(key) for key in (*input_keys(), "layout")}, **converted)
+    namespace = decoded.namespace
+    requested: Props = olds.get("bootstrap") or {}
     return replace(
         decoded,
         bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(namespace),
         backup_location=decoded.backup_location.replace(NAMESPACE_REFERENCE, namespace),
-        previous_origin=previous_bootstrap.get("origin", "").replace(NAMESPACE_REFERENCE, namespace),
-        previous_switchover=previous_switchover.token if previous_switchover else "",
-        bootstrapped=str(olds.get("bootstrapped") or ""),
-        restore_tokens=tuple(olds.get("restore_tokens") or ()),
-        previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace),
-        previous_source=decode(SourceConfig, olds["source"]) if olds.get("source") else None,
+        previous_bootstrap=PreviousBootstrap(
+            requested=requested.get("origin", "").replace(NAMESPACE_REFERENCE, namespace),
+            completed=str(olds.get("bootstrapped") or ""),
+            tokens=tuple(olds.get("restore_tokens") or ()),
+        ),
     )
 
 
@@ -429,15 +504,13 @@ def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:
     def uri(service: str) -> str:
         return f"{scheme}://{host(service)}:{port}"
 
-    service = instance if desired.replication is None else primary_service_name(instance)
+    group = desired.replication if isinstance(desired, GroupInputs) else None
+    service = instance if group is None else primary_service_name(instance)
     endpoints: dict[str, Any] = {"host": host(service), "port": port, "uri": uri(service)}
-    if desired.replication is not None:
+    if group is not None:
         endpoints |= {"primary": uri(service), "replicas": uri(replicas_service_name(instance))}
-    if desired.sentinel_config is not None:
-        endpoints |= {
-            "sentinels": list(desired.sentinel_config.hosts),
-            "primaryName": desired.sentinel_config.name,
-        }
+        if group.sentinel is not None:
+            endpoints |= {"sentinels": list(group.sentinel.hosts), "primaryName": group.sentinel.name}
     if desired.external is not None:
         endpoints["external"] = {name: _external_output(address, scheme) for name, address in desired.external.items()}
     return {"endpoints": endpoints}

@@ -25,7 +25,13 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef, Props, instance_ref_of
+from valkeyctl.operations.inputs.props import (
+    ClusterInputs,
+    GroupInputs,
+    InstanceRef,
+    Props,
+    instance_ref_of,
+)
 
 #: Seconds to wait for a server's reply in a read-only observation.
 REPLY_TIMEOUT_S = 2.0
@@ -142,14 +148,15 @@ def hold_update_lease(api: Api, ref: InstanceRef, engine: Engine) -> AbstractCon
     return hold(api, ref.namespace, ref.instance, owner=ref.owner, purpose=purpose, operation=engine)
 
 
+DesiredT = TypeVar("DesiredT", ClusterInputs, GroupInputs)
 SpecT = TypeVar("SpecT", Spec, ReplicationSpec)
 
 
 @dataclass(frozen=True)
-class Session(Generic[SpecT]):
+class Session(Generic[DesiredT, SpecT]):
     """The desired state of an instance, its spec for the planners, and the clients that reach its Pods."""
 
-    desired: AssignmentInputs
+    desired: DesiredT
     api: Api
     dialer: Dialer
     discovery: MemberDiscovery
@@ -166,17 +173,17 @@ class Session(Generic[SpecT]):
         return self.spec.members
 
 
-ClusterSession = Session[Spec]
-ReplicationSession = Session[ReplicationSpec]
+ClusterSession = Session[ClusterInputs, Spec]
+ReplicationSession = Session[GroupInputs, ReplicationSpec]
 AnySession = ClusterSession | ReplicationSession
 
 
 def open_session(
-    desired: AssignmentInputs,
+    desired: DesiredT,
     api: Api,
     spec_of: Callable[[MemberDiscovery], SpecT],
     discovery: MemberDiscovery | None = None,
-) -> Session[SpecT]:
+) -> Session[DesiredT, SpecT]:
     """Read the credentials and create the clients. `spec_of` builds the spec, which depends on the existing members.
 
     An update passes its watched `discovery`. Raises SecretMissingError or another KubeError.

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import SharedInputs
 from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.observe.resize import ResizePlan, plan_headroom, plan_resize
 from valkeyctl.operations.observe.temporary_replicas import find_obstacle
@@ -35,7 +35,7 @@ class ObservedPods:
 
 
 def observe_pods(
-    desired: AssignmentInputs,
+    desired: SharedInputs,
     discovery: MemberDiscovery,
     pending: PendingWrites,
     *,

@@ -24,7 +24,7 @@ from valkeyctl.kube.pods.quota import QuotaLimit, as_admitted, read_quotas
 from valkeyctl.kube.pods.size import server_container
 from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
 from valkeyctl.kube.records.storage import Storage
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import SharedInputs
 from valkeyctl.operations.observe.resize import read_original_template
 
 #: The remedy for an update that a quota stops after Pulumi has written the new Pod template.
@@ -123,7 +123,7 @@ def _describe_amount(amount: Fraction, key: str) -> str:
 
 
 def find_rollout_shortfall(
-    desired: AssignmentInputs, discovery: MemberDiscovery, members: Collection[Member]
+    desired: SharedInputs, discovery: MemberDiscovery, members: Collection[Member]
 ) -> Shortfall | None:
     """Return the first quota that has no room to give all `members` new Pods now. Read-only. Raises KubeError.
 

@@ -22,7 +22,7 @@ from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.secrets import read_certificates
-from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef
+from valkeyctl.operations.inputs.props import InstanceRef, SharedInputs
 from valkeyctl.operations.inputs.session import read_published_state
 from valkeyctl.operations.observe.quota import find_rollout_shortfall
 from valkeyctl.operations.plan.model import SpecOverrides
@@ -48,7 +48,7 @@ def has_leftover_copies(api: Api, ref: InstanceRef) -> bool:
     return published is not None and published.has_extra_copy
 
 
-def find_obstacle(desired: AssignmentInputs, discovery: MemberDiscovery, pods: Collection[PodState]) -> str:
+def find_obstacle(desired: SharedInputs, discovery: MemberDiscovery, pods: Collection[PodState]) -> str:
     """Return why the instance cannot have extra copies, or "". Only the scheduler knows the nodes' room."""
     api = discovery.api
     if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in pods):
@@ -63,7 +63,7 @@ def find_obstacle(desired: AssignmentInputs, discovery: MemberDiscovery, pods: C
     return certificate_obstacle(desired, api, names) or _quota_obstacle(desired, discovery)
 
 
-def certificate_obstacle(desired: AssignmentInputs, api: Api, names: Collection[str]) -> str:
+def certificate_obstacle(desired: SharedInputs, api: Api, names: Collection[str]) -> str:
     """Return why the temporary replicas with these names could not use the instance's certificate, or "". Read-only."""
     if secret := (desired.credentials or {}).get("tls"):
         hosts = [pod_host(desired.instance, desired.namespace, name, desired.cluster_domain) for name in names]
@@ -73,7 +73,7 @@ def certificate_obstacle(desired: AssignmentInputs, api: Api, names: Collection[
     return ""
 
 
-def _quota_obstacle(desired: AssignmentInputs, discovery: MemberDiscovery) -> str:
+def _quota_obstacle(desired: SharedInputs, discovery: MemberDiscovery) -> str:
     """Return why a quota has no room for three new Pods per shard, or "". The third would take a member's room."""
     peak = SpecOverrides(EXTRA_ORDINAL - desired.replicas).apply_to(desired)
     shortfall = find_rollout_shortfall(peak, discovery, peak.members)

@@ -10,7 +10,7 @@ from typing import ClassVar
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import ClusterInputs, InputsT
 
 
 class PendingMigration(Enum):
@@ -55,7 +55,7 @@ class SpecOverrides:
     temporary_replicas: int = 0
     lacks_volumes: bool = False
 
-    def apply_to(self, desired: AssignmentInputs) -> AssignmentInputs:
+    def apply_to(self, desired: InputsT) -> InputsT:
         """Return the spec that the stage publishes to the agents.
 
         With temporary replicas, that spec also turns off the spreading of primaries, which might promote one of them.
@@ -64,6 +64,9 @@ class SpecOverrides:
             desired = replace(desired, persistent=False)
         if not self.temporary_replicas:
             return desired
+        if isinstance(desired, ClusterInputs):
+            unspread = replace(desired.cluster, spread_primaries=(), automatic_switchover=False)
+            desired = replace(desired, cluster=unspread)
         replicas = desired.replicas + self.temporary_replicas
         # `has_temporary_replica` marks only the one that a shard without replicas requires, and not an extra copy.
         return replace(
@@ -71,7 +74,6 @@ class SpecOverrides:
             replicas=replicas,
             has_temporary_replica=desired.replicas == 0,
             has_extra_copy=replicas == EXTRA_ORDINAL,
-            cluster=desired.cluster and replace(desired.cluster, spread_primaries=(), automatic_switchover=False),
         )
 
 

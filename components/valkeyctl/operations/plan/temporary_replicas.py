@@ -13,11 +13,11 @@ from collections.abc import Collection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
-from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
+from valkeyctl.operations.inputs.props import ExtraCopyMode, SharedInputs
 from valkeyctl.operations.plan.model import History, Observed, RollingUpdate, SpecOverrides, TemporaryReplicaCount
 
 
-def plan_temporary_replicas(desired: AssignmentInputs, observed: Observed, history: History) -> TemporaryReplicaCount:
+def plan_temporary_replicas(desired: SharedInputs, observed: Observed, history: History) -> TemporaryReplicaCount:
     """Return how many temporary replicas each shard needs for the rest of the rollout."""
     is_rolled_out = history.has_run(RollingUpdate)
     may_start = observed.formed and not is_rolled_out
@@ -43,7 +43,7 @@ def plan_temporary_replicas(desired: AssignmentInputs, observed: Observed, histo
     return TemporaryReplicaCount(required, 0 if obstacle else total - required, obstacle)
 
 
-def needs_extra_copy(desired: AssignmentInputs, pods: Collection[PodState]) -> bool:
+def needs_extra_copy(desired: SharedInputs, pods: Collection[PodState]) -> bool:
     """Return whether a rollout of `pods` needs an extra copy.
 
     It does if a shard's data would otherwise be in the memory of a single server, unless `rollout.extraCopy` is
@@ -51,7 +51,7 @@ def needs_extra_copy(desired: AssignmentInputs, pods: Collection[PodState]) -> b
     """
     has_one_replica = desired.replicas == 1 or (desired.replicas == 0 and desired.may_add_replica)
     is_on_volumes = desired.persistent and not lacks_volumes(pods)
-    is_only_in_memory = not is_on_volumes and desired.source is None
+    is_only_in_memory = not is_on_volumes and desired.published().source is None
     is_enabled = desired.extra_copy is not ExtraCopyMode.DISABLED
     return is_enabled and has_one_replica and is_only_in_memory and any(map(_stops_a_server, pods))
 
@@ -61,7 +61,7 @@ def lacks_volumes(pods: Collection[PodState]) -> bool:
     return any(pod.volume_change is VolumeChange.ADD for pod in pods)
 
 
-def added_members(desired: AssignmentInputs, before: int, after: int) -> tuple[Member, ...]:
+def added_members(desired: SharedInputs, before: int, after: int) -> tuple[Member, ...]:
     """Return the members that join when the temporary replicas per shard grow from `before` to `after`."""
     return tuple(
         member

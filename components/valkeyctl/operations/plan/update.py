@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import SharedInputs
 from valkeyctl.operations.plan.model import (
     AddTemporaryReplicas,
     History,
@@ -28,7 +28,7 @@ from valkeyctl.operations.plan.temporary_replicas import added_members, lacks_vo
 _NO_HISTORY = History()
 
 
-def plan_update(desired: AssignmentInputs, observed: Observed, history: History = _NO_HISTORY) -> UpdatePlan:
+def plan_update(desired: SharedInputs, observed: Observed, history: History = _NO_HISTORY) -> UpdatePlan:
     """Return the stages that take the instance to `desired`, assuming that each succeeds. Pure."""
     stages: list[Stage] = []
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import cached_property
 
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet, moved
+from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, moved
 from valkeyctl.dataplane.memory_budget import MAXMEMORY
-from valkeyctl.operations.inputs.props import AssignmentInputs, Props, changed, input_keys, parse_inputs
+from valkeyctl.operations.inputs.props import AssignmentInputs, ClusterInputs, Props, changed, input_keys, parse_inputs
 from valkeyctl.operations.report.layout import as_planned
 
 
@@ -31,10 +31,16 @@ class SpecChange:
         """Whether the instance is paused before or after the update."""
         return self.old.paused or self.new.paused
 
+    @property
+    def layouts(self) -> tuple[Layout, Layout]:
+        """The old and the new planned layout. Those of a replication group are empty."""
+        old, new = (inputs.layout if isinstance(inputs, ClusterInputs) else () for inputs in (self.old, self.new))
+        return old, new
+
     @cached_property
     def moving(self) -> SlotSet:
-        """The slots that change shard between the planned layouts. A replication group has none."""
-        return moved(self.old.layout, self.new.layout)
+        """The slots that change shard between the planned layouts."""
+        return moved(*self.layouts)
 
     @property
     def raises_maxmemory(self) -> bool:

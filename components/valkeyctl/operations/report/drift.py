@@ -111,7 +111,7 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
 def _reads(desired: AssignmentInputs, query: DriftQuery, api: Api) -> list[Callable[[], object]]:
     """Return the reads of a comparison that do not depend on the status."""
     ref = desired.ref
-    reads = observation_reads(MemberDiscovery(api, ref.namespace, ref.instance), desired)
+    reads = observation_reads(MemberDiscovery(api, ref.namespace, ref.instance), desired.published())
     reads.append(partial(read_published_state, api, ref))
     if not desired.paused:
         reads.append(partial(dialer_of, ref, api))

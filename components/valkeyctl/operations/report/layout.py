@@ -10,11 +10,7 @@ from typing import Any
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout
 from valkeyctl.operations.check.immutable import current_layout, planned_inputs
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.props import (
-    AssignmentInputs,
-    Props,
-    parse_inputs,
-)
+from valkeyctl.operations.inputs.props import Props, is_unknown, parse_cluster_inputs
 from valkeyctl.operations.report.state import find_status
 from valkeyctl.operations.steps.bootstrap.lifecycle import layout_of_backup
 
@@ -34,7 +30,7 @@ def with_planned_layout(olds: Props, news: Props) -> dict[str, Any]:
     status = None if previous.get("layout") else find_status(news)
     inputs = planned_inputs(previous, news, status)
     is_new_cluster = current_layout(previous, status) is None
-    if is_new_cluster and (was_provisional or _may_take_layout_of_backup(parse_inputs(news))):
+    if is_new_cluster and (was_provisional or _may_take_layout_of_backup(news)):
         inputs[_LAYOUT_FROM_BACKUP] = True
     return inputs
 
@@ -49,8 +45,8 @@ def with_final_layout(olds: Props, news: dict[str, Any], engine: Engine) -> dict
     if olds.get(PLANNED_LAYOUT):
         # `check` found no status. The layout that the cluster took is also in its outputs.
         return planned_inputs(as_planned(olds), news, None)
-    new = parse_inputs(news)
-    if _may_take_layout_of_backup(new) and not new.paused:
+    new = parse_cluster_inputs(news)
+    if _may_take_layout_of_backup(news) and not new.paused:
         return {**news, "layout": describe_layout(layout_of_backup(new, engine))}
     return news
 
@@ -60,7 +56,8 @@ def as_planned(props: Props) -> Props:
     return {**props, "layout": props.get(PLANNED_LAYOUT) or props.get("layout")}
 
 
-def _may_take_layout_of_backup(new: AssignmentInputs) -> bool:
-    from_backup = "bootstrap" in new.unknown or bool(new.bootstrap and new.bootstrap.backup)
-    has_slots = "slots" in new.unknown or bool(new.slots)
+def _may_take_layout_of_backup(news: Props) -> bool:
+    new = parse_cluster_inputs(news)
+    from_backup = is_unknown(news.get("bootstrap")) or bool(new.bootstrap and new.bootstrap.backup)
+    has_slots = is_unknown(news.get("slots")) or bool(new.cluster.slots)
     return from_backup and not has_slots and new.shards != 1

@@ -10,7 +10,8 @@ from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MIB, Memory
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.pods.size import differs_only_in_size
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.kube.records.desired_state import SentinelConfig
+from valkeyctl.operations.inputs.props import AssignmentInputs, ClusterInputs, GroupInputs
 
 _VERSION_DEPENDENT_DIRECTIVE = "shutdown-on-sigterm"
 """A directive that the component sets according to the Valkey version. Its changes are not the user's, and are hidden.
@@ -89,8 +90,8 @@ def describe_sentinel_changes(previous: AssignmentInputs, desired: AssignmentInp
 
     Yields nothing if the instance is paused before or after. `Preflight` reports changes to the number of Sentinels.
     """
-    before = previous.sentinel_config
-    after = desired.sentinel_config
+    before = _sentinels(previous)
+    after = _sentinels(desired)
     if not before or not after:
         return
     if previous.paused or desired.paused:
@@ -103,6 +104,10 @@ def describe_sentinel_changes(previous: AssignmentInputs, desired: AssignmentInp
         yield f"reconfigure the Sentinels: {', '.join(changed)}"
 
 
+def _sentinels(inputs: AssignmentInputs) -> SentinelConfig | None:
+    return inputs.replication.sentinel if isinstance(inputs, GroupInputs) else None
+
+
 def describe_access_changes(previous: AssignmentInputs, desired: AssignmentInputs) -> Iterator[str]:
     """Yield a preview line if the members are about to announce other addresses.
 
@@ -112,9 +117,9 @@ def describe_access_changes(previous: AssignmentInputs, desired: AssignmentInput
     after = _announced_addresses(desired)
     if before == after or desired.paused:
         return
-    if desired.sentinel_config and previous.sentinel_config:
+    if _sentinels(desired) and _sentinels(previous):
         yield f"monitor and replicate through {after}; no failover is possible until the replicas have reconnected"
-    elif desired.cluster is not None:
+    elif isinstance(desired, ClusterInputs):
         yield f"redirect all clients, also those inside Kubernetes, to {after}"
 
 

@@ -20,6 +20,7 @@ from valkeyctl.operations.inputs.props import (
     Props,
     changed,
     is_unknown,
+    parse_group_inputs,
     parse_inputs,
 )
 from valkeyctl.operations.inputs.session import kube_client
@@ -73,7 +74,7 @@ def log_changed_bootstrap(olds: Props, news: Props, engine: Engine) -> None:
     Raises a ValkeyctlError if it would replace data without consent.
     """
     new = parse_inputs(news)
-    has_bootstrap = new.bootstrap is not None or "bootstrap" in new.unknown
+    has_bootstrap = new.bootstrap is not None or is_unknown(news.get("bootstrap"))
     # Pulumi stores the inputs only after a successful update, which completes the bootstrap unless it pauses.
     if not has_bootstrap or not changed(olds, news, _BOOTSTRAP_KEYS):
         return
@@ -93,8 +94,8 @@ def log_unchanged_bootstrap(change: SpecChange, engine: Engine) -> None:
 
 def log_source(olds: Props, news: Props, engine: Engine) -> None:
     """Preview what the source, or its removal, does to the data. This is part of `check`."""
-    new = parse_inputs(news, olds)
-    has_source = new.source is not None or "source" in new.unknown
+    new = parse_group_inputs(news, olds)
+    has_source = new.replication.source is not None or is_unknown(news.get("source"))
     if not (new.previous_source or has_source):
         return
     if not is_unknown(news):
@@ -202,7 +203,7 @@ def _describe_temporary_replicas(stage: AddTemporaryReplicas, *, last_required: 
 def _describe_migration(change: SpecChange, migration: MigrationEstimate) -> str:
     """Return the line for a new layout or for slots that have left their shard, or "" if no slot migrates."""
     if change.moving:
-        return describe_migration(change.old.layout, change.new.layout, migration.size, migrated=migration.migrated)
+        return describe_migration(*change.layouts, migration.size, migrated=migration.migrated)
     return "" if migration.size is None else describe_misplaced_slots(migration.size)
 
 

@@ -35,6 +35,7 @@ from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import (
     WRITE_RETRY_S,
     AssignmentInputs,
+    GroupInputs,
     InstanceRef,
 )
 from valkeyctl.operations.inputs.session import kube_client, read_published_state
@@ -55,9 +56,9 @@ def begin_deletion(desired: AssignmentInputs, engine: Engine, urn: str) -> None:
         # These PVCs cannot be retained, and go as soon as the Pods have stopped.
         api = kube_client(ref)
         retain_volumes(api, read_deleted_claims(MemberDiscovery(api, ref.namespace, ref.instance)).values(), engine)
-    if desired.sentinel_config:
+    if isinstance(desired, GroupInputs) and desired.replication.sentinel:
         try:
-            leave_shared_sentinels(desired.sentinel_config, desired, kube_client(ref))
+            leave_shared_sentinels(desired.replication.sentinel, desired, kube_client(ref))
         except ValkeyctlError as error:
             engine.warn(f"the Sentinels still monitor {ref.instance}, which is being deleted: {error}")
 
@@ -114,7 +115,7 @@ class SentinelRemoveFailedError(ValkeyctlError):
     """`SENTINEL REMOVE` did not reach a Sentinel, which could therefore still fail the replication group over."""
 
 
-def leave_shared_sentinels(config: SentinelConfig | None, desired: AssignmentInputs, api: Api) -> None:
+def leave_shared_sentinels(config: SentinelConfig | None, desired: GroupInputs, api: Api) -> None:
     """Remove a paused or deleted group from its Sentinels, unless they are its own and stop with it. Idempotent.
 
     Raises SentinelRemoveFailedError or KubeError.
@@ -125,14 +126,14 @@ def leave_shared_sentinels(config: SentinelConfig | None, desired: AssignmentInp
         _remove_from_sentinels(config, desired, api, credentials)
 
 
-def leave_sentinels(desired: AssignmentInputs, api: Api, credentials: Credentials) -> list[CompletedStep]:
+def leave_sentinels(desired: GroupInputs, api: Api, credentials: Credentials) -> list[CompletedStep]:
     """Remove the group from all of its Sentinels, if it has any. Idempotent. Raises like `leave_shared_sentinels`."""
-    config = desired.sentinel_config
+    config = desired.replication.sentinel
     return [] if config is None else _remove_from_sentinels(config, desired, api, credentials, require_all=True)
 
 
 def leave_previous_sentinels(
-    desired: AssignmentInputs, previous: InstanceStatus | None, api: Api, credentials: Credentials
+    desired: GroupInputs, previous: InstanceStatus | None, api: Api, credentials: Credentials
 ) -> list[CompletedStep]:
     """Remove the group from its previous Sentinels if the set changes, and return one step per set.
 
@@ -146,7 +147,7 @@ def leave_previous_sentinels(
     Raises UntrustedStatusError, SentinelRemoveFailedError or KubeError.
     """
     recorded = recorded_sentinels(previous, desired.ref)
-    new = desired.monitored_by
+    new = desired.replication.monitored_by
     former = [
         config
         for config in (desired.previous_sentinel_config, recorded)
@@ -166,7 +167,7 @@ def leave_previous_sentinels(
     return steps
 
 
-def _changes_addresses(desired: AssignmentInputs, recorded: DesiredState, api: Api) -> bool:
+def _changes_addresses(desired: GroupInputs, recorded: DesiredState, api: Api) -> bool:
     """Return whether an existing member gets another address. A killed update leaves the agents behind the status."""
     states = filter(None, (recorded, read_published_state(api, desired.ref)))
     return any(
@@ -177,7 +178,7 @@ def _changes_addresses(desired: AssignmentInputs, recorded: DesiredState, api: A
 
 
 def _remove_from_sentinels(
-    config: SentinelConfig, desired: AssignmentInputs, api: Api, credentials: Credentials, *, require_all: bool = False
+    config: SentinelConfig, desired: GroupInputs, api: Api, credentials: Credentials, *, require_all: bool = False
 ) -> list[CompletedStep]:
     """Send `SENTINEL REMOVE` to each Sentinel of the set, and return a step if any monitored the group. Idempotent.
 

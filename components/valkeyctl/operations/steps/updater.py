@@ -21,8 +21,8 @@ from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.inputs.props import AssignmentInputs, Props
-from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, Session, SpecT
+from valkeyctl.operations.inputs.props import AssignmentInputs, ClusterInputs, GroupInputs, Props
+from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, DesiredT, Session, SpecT
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.plan.model import PendingMigration, SpecOverrides, UpdatePlan
@@ -196,7 +196,7 @@ class UpdateResult:
     outputs: Mapping[str, Any]
 
 
-class Updater(Operation, ABC, Generic[SpecT]):
+class Updater(Operation, ABC, Generic[DesiredT, SpecT]):
     """The topology-specific steps of an update under one spec, in the order in which the stages call them.
 
     Methods raise BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`, unless stated
@@ -209,13 +209,13 @@ class Updater(Operation, ABC, Generic[SpecT]):
 
     is_fenced = False
 
-    def __init__(self, session: Session[SpecT], context: UpdateContext) -> None:
+    def __init__(self, session: Session[DesiredT, SpecT], context: UpdateContext) -> None:
         self.connections = context.cleanup.enter_context(closing(ReusingDialer(session.dialer)))
-        self.session: Session[SpecT] = replace(session, dialer=self.connections)
+        self.session: Session[DesiredT, SpecT] = replace(session, dialer=self.connections)
         self.watch = PodWatch(session.discovery, self)
         self._context = context
         self._reporter = context.reporter
-        self._desired = session.desired
+        self._desired: DesiredT = session.desired
         self._pods = PodReplacer(self.session, self, context.reporter, self.watch.start_deadline)
 
     def wait_for_controller(self) -> None:
@@ -281,7 +281,7 @@ class Updater(Operation, ABC, Generic[SpecT]):
         self._reporter.record_steps((step,))
 
 
-AnyUpdater = Updater[Spec] | Updater[ReplicationSpec]
+AnyUpdater = Updater[ClusterInputs, Spec] | Updater[GroupInputs, ReplicationSpec]
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from valkeyctl.dataplane.cluster.conditions import Report, report
@@ -46,7 +46,7 @@ from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.inputs.props import Props, endpoint_outputs
+from valkeyctl.operations.inputs.props import ClusterInputs, Props, endpoint_outputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.limits import read_limits, settings_by_shard
@@ -79,8 +79,11 @@ from valkeyctl.operations.steps.updater import (
 )
 
 
+@dataclass(frozen=True)
 class ClusterTopology(Topology):
     """The `Topology` of a Valkey cluster."""
+
+    desired: ClusterInputs
 
     def rollout_options(self, status: InstanceStatus | None) -> RolloutOptions:
         """Return the options of a rollout to the desired state. `status` has the zones of the Kubernetes nodes."""
@@ -89,7 +92,8 @@ class ClusterTopology(Topology):
         default = (
             desired.shards if desired.has_extra_copy else default_parallel_shards(desired.shards, desired.replicas)
         )
-        spread = SpreadOptions(desired.spread_primaries, desired.prefer_ordinal_zero, status.zones if status else {})
+        axes = desired.cluster.spread_primaries
+        spread = SpreadOptions(axes, desired.prefer_ordinal_zero, status.zones if status else {})
         return RolloutOptions(desired.parallel_shards or default, minor_version_tuple(desired.version), spread)
 
     def connect(self, api: Api, *, formed: bool, watched: MemberDiscovery | None = None) -> ClusterSession:
@@ -102,7 +106,7 @@ class ClusterTopology(Topology):
             lambda discovery: replace(
                 desired.published(formed=formed).spec,
                 accept_data_loss=desired.allow_data_loss,
-                primaries=desired.primaries,
+                primaries=desired.cluster.primary_ordinals,
                 leaving=discovery.members_from_shard(desired.shards),
                 migration=desired.migration,
             ),
@@ -146,7 +150,7 @@ class ClusterTopology(Topology):
         migration = _estimate_migration(session, view, endpoints, query.moving)
         # A misplaced primary is pending work, but does not make the cluster unhealthy.
         health = report(replace(spec, primaries={}), view)
-        tolerance = ToleranceCheck(session.api, session.ref.namespace, current.desired)
+        tolerance = ToleranceCheck(session.api, session.ref.namespace, current.desired.published())
         data_loss = data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view))
         shown = planned.actions if isinstance(planned, Steps) and not query.spec_changed else ()
         return Observation(
@@ -270,7 +274,7 @@ def _measure_slots(
     return replace(size, unknown=size.unknown | (moving - owned)), migrated
 
 
-class ClusterUpdater(Updater[Spec]):
+class ClusterUpdater(Updater[ClusterInputs, Spec]):
     """The `Updater` of one update of a cluster."""
 
     def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:

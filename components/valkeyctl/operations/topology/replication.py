@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S
@@ -44,7 +44,7 @@ from valkeyctl.kube.replication import (
     observe_replication_group,
 )
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
-from valkeyctl.operations.inputs.props import AssignmentInputs, Props, SwitchoverSpec, endpoint_outputs
+from valkeyctl.operations.inputs.props import GroupInputs, Props, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.inputs.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.live_instance import recorded_sentinels
@@ -99,8 +99,11 @@ REMOVED_PODS_TIMEOUT_S = 30.0
 """Seconds to wait for the Pods of a scale-in to stop."""
 
 
+@dataclass(frozen=True)
 class ReplicationTopology(Topology):
     """The `Topology` of a `replica` or `failover` instance."""
+
+    desired: GroupInputs
 
     def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
         """Compare the servers, the Sentinels and the EndpointSlices with the desired state."""
@@ -126,7 +129,7 @@ class ReplicationTopology(Topology):
         elif are_zone_hints_outdated(session, status.zones if status else {}):
             todo = (*todo, PlanLine("update the zone hints of the replicas' EndpointSlice"))
         is_shown = _promotes(observed.plan) and not query.spec_changed
-        tolerance = ToleranceCheck(session.api, session.ref.namespace, current.desired)
+        tolerance = ToleranceCheck(session.api, session.ref.namespace, current.desired.published())
         return Observation(
             up_to_date=update.only_reconciles and not (todo or rollout),
             todo=todo,
@@ -145,11 +148,16 @@ class ReplicationTopology(Topology):
 
     def final_primary(self, observed: ReplicationObservation, status: InstanceStatus | None) -> int | None:
         """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
-        if self.desired.source is not None:
+        if self.desired.replication.source is not None:
             return None
         request = pending_switchover(self.desired, status)
-        if self.desired.primary is not None or request is None or status is None or not status.finished:
-            return self.desired.primary
+        if (
+            self.desired.replication.primary_ordinal is not None
+            or request is None
+            or status is None
+            or not status.finished
+        ):
+            return self.desired.replication.primary_ordinal
         if request.to is not None:
             return request.to
         if has_moved(request, status.started_switchover, serving_primary(observed.spec, observed.view)):
@@ -180,7 +188,7 @@ class ReplicationTopology(Topology):
 
 
 def connect_group(
-    desired: AssignmentInputs,
+    desired: GroupInputs,
     api: Api,
     status: InstanceStatus | None,
     *,
@@ -191,7 +199,7 @@ def connect_group(
 
     The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
     """
-    spec = replication_spec(desired, desired.instance, status, formed=formed)
+    spec = replication_spec(desired.published(), desired.instance, status, formed=formed)
     # The agents do not get this field: they never accept data loss.
     spec = replace(spec, accept_data_loss=desired.allow_data_loss)
 
@@ -210,25 +218,25 @@ def connect_sentinels(session: ReplicationSession) -> SentinelAccess | None:
     Raises SecretMissingError or another KubeError.
     """
     desired = session.desired
-    if desired.monitored_by is None:
+    if desired.replication.monitored_by is None:
         return None
     return sentinel_access_of(
-        desired.monitored_by, desired.group, session.api, desired.ref.transport, session.dialer.credentials
+        desired.replication.monitored_by, desired.group, session.api, desired.ref.transport, session.dialer.credentials
     )
 
 
-def group_outputs(desired: AssignmentInputs, health: GroupReport, pods: list[PodState], token: str) -> dict[str, Any]:
+def group_outputs(desired: GroupInputs, health: GroupReport, pods: list[PodState], token: str) -> dict[str, Any]:
     """Return the resource's outputs for a health report. `token` is the promotion token of a fenced instance."""
     conditions = (*health.conditions, *(pod_conditions(pods) if pods else ()), *desired.conditions)
     return {
         **health_outputs(health.phase, conditions, health.server_version),
         **endpoint_outputs(desired),
         **({"primary": health.primary} if health.primary else {}),
-        **({"issued_token": token} if desired.source else {}),
+        **({"issued_token": token} if desired.replication.source else {}),
     }
 
 
-def pending_switchover(desired: AssignmentInputs, status: InstanceStatus | None) -> SwitchoverSpec | None:
+def pending_switchover(desired: GroupInputs, status: InstanceStatus | None) -> SwitchoverSpec | None:
     """Return the requested switchover, unless Pulumi's state or the status shows that it is already done."""
     request = desired.switchover
     done = (desired.previous_switchover, status and status.switchover_id)
@@ -250,7 +258,7 @@ def observe_group(
         session.dialer,
         timeout_s=timeout_s,
         sentinel_access=sentinels,
-        uses_lease=session.desired.automatic_failover_s is not None,
+        uses_lease=session.desired.replication.automatic_failover_s is not None,
         recorded=recorded_primary(status),
     )
 
@@ -356,10 +364,10 @@ class _UpdateLoop(GroupLoop):
         )
 
 
-class ReplicationUpdater(Updater[ReplicationSpec]):
+class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
     """The `Updater` of one update of a replication group."""
 
-    def __init__(self, desired: AssignmentInputs, context: UpdateContext) -> None:
+    def __init__(self, desired: GroupInputs, context: UpdateContext) -> None:
         """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
         group = connect_group(desired, context.api, context.previous, formed=context.formed, watched=context.discovery)
         super().__init__(group, context)
@@ -370,13 +378,13 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             session,
             context.cleanup,
             access=self._sentinels,
-            uses_lease=self._desired.automatic_failover_s is not None,
+            uses_lease=self._desired.replication.automatic_failover_s is not None,
             recorded=recorded_primary(context.previous),
         )
         self._loop = _UpdateLoop(session, self._mode, self, context, self._pods)
         options = RolloutOptions(version=minor_version_tuple(self._desired.version))
         self._rollout = GroupRollout(self._loop, options, self._pods)
-        self._rollout.desired_primary = self._desired.primary
+        self._rollout.desired_primary = self._desired.replication.primary_ordinal
 
     def prepare(self) -> None:
         """Prepare a change of the source, clean up after the previous failover mode, and create the shared objects."""
@@ -393,8 +401,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         self._reporter.record_steps(leave_previous_sentinels(desired, previous, api, self.session.dialer.credentials))
         vacate_stale_lease(api, desired, previous)
         ensure_endpoints(api, namespace, instance, owner, architecture=desired.architecture)
-        if desired.automatic_failover_s is not None:
-            ensure_primary_lease(api, namespace, instance, owner, duration_s=desired.automatic_failover_s)
+        if desired.replication.automatic_failover_s is not None:
+            ensure_primary_lease(api, namespace, instance, owner, duration_s=desired.replication.automatic_failover_s)
             # A switchover request left by a killed run would fire as soon as its target is in sync again.
             cancel_switchover(api, namespace, instance)
 
@@ -405,13 +413,13 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
     def reconcile(self) -> None:
         """Reconcile the servers and Sentinels, and finally switch over to the desired primary."""
         view = self._roll_out()
-        if self._desired.source is None:
+        if self._desired.replication.source is None:
             self._place_primary(view, pending_switchover(self._desired, self._reporter.status))
         reconcile_sentinels(self._loop)
         # Observe again: the primary may have changed while the Sentinels were reconciled.
         self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
         self._loop.source.finish()
-        if self._desired.automatic_failover_s is None:
+        if self._desired.replication.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
             delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
 
@@ -480,7 +488,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         pods = self.watch.read_pods(self.session.spec.members)
         role = "primary"
         token = self._loop.source.promotion_token
-        if (source := self._desired.source) is not None:
+        if (source := self._desired.replication.source) is not None:
             role = f"{'standby' if source.standby else 'read-only copy'} of {source.address} on"
         summary = f"{role} {observed.report.primary}, {pluralize(spec.replicas, 'replica')}"
         if token:
@@ -491,7 +499,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:  # noqa: ARG002
         """Return the health in a new observation. After a refused change of the source, the previous role counts."""
-        has_source = current_source(self.session.api, self._ref, self._desired.source) is not None
+        has_source = current_source(self.session.api, self._ref, self._desired.replication.source) is not None
         self.session = replace(self.session, spec=replace(self.session.spec, has_source=has_source))
         if has_source:
             self._sentinels = None
@@ -557,8 +565,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
 
         Raises BlockedError if any replica would do but none can.
         """
-        if self._desired.primary is not None:
-            return Member(0, self._desired.primary)
+        if self._desired.replication.primary_ordinal is not None:
+            return Member(0, self._desired.replication.primary_ordinal)
         if request is None:
             return None
         if request.to is not None:

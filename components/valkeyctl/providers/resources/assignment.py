@@ -52,7 +52,7 @@ async def _planned(workload: Workload) -> PlannedTemplate:
 def _assignment_props(
     kind: type[dynamic.Resource], connection: Connection, args: ResourceArgs, workloads: Mapping[str, Workload]
 ) -> dict[str, Any]:
-    """Return the properties of a resource of `kind`. Of `args`, it takes the fields that `AssignmentInputs` has."""
+    """Return the properties of a resource of `kind`. Of `args`, it takes the `input_keys`."""
     inputs = {key: args[key] for key in input_keys() if key in args}
     # Pulumi sets an output attribute only if a property has its name.
     outputs = dict.fromkeys(kind.__annotations__)

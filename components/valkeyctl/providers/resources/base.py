@@ -59,7 +59,7 @@ def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceO
 def args_of(record: Callable[P, object]) -> Callable[P, ResourceArgs]:
     """Return a function that takes the same arguments as the dataclass `record`, and returns them as resource inputs.
 
-    For example, `args_of(InstanceInputs)(shards=3)` returns `{"shards": 3}`, and a type checker verifies the name and
+    For example, `args_of(ClusterInputs)(shards=3)` returns `{"shards": 3}`, and a type checker verifies the name and
     the value. The dataclass itself cannot be used, because a value may be an Output (see `as_field`).
 
     Computed fields are omitted, and a name without a field raises KeyError.

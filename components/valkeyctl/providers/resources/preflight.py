@@ -14,36 +14,28 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.kube.pods.mutations import with_mutations
-from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
+from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL, ClusterSection, ReplicationSection
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.records.storage import Storage
+from valkeyctl.operations.inputs.instance import CheckInputs
+from valkeyctl.operations.inputs.props import keys_of
 from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 from valkeyctl.providers.resources.base import Connection, ProviderReference, ResourceArgs, with_secret_outputs
 
 T = TypeVar("T")
 #: The results of `check` that the Kubernetes objects depend on.
 OBSERVED_KEYS = ("mutations", "restricted_endpoints", "has_leftover_copies")
-#: The inputs that `Preflight` does not receive. No check reads them, and an unknown one would postpone the checks.
+#: The fields of `DesiredState` that `Preflight` does not receive. No check reads them, and an unknown one would
+#: postpone the checks.
 _UNCHECKED_KEYS = (
     "automatic_failover_s",
     "automatic_switchover",
-    "backup_location",
-    "bootstrap",
-    "code_version",
     "heal",
-    "memory_limit",
-    "migration",
     "min_replicas_to_write",
-    "modules",
     "node_timeout_ms",
-    "parallel_shards",
-    "prefer_ordinal_zero",
     "primary_ordinal",
     "primary_ordinals",
-    "promotion_token",
-    "rotate",
     "spread_primaries",
-    "switchover",
     "takeover_after_s",
     "warnings",
     "zone_hints",
@@ -51,11 +43,12 @@ _UNCHECKED_KEYS = (
 
 
 def stored_form(args: ResourceArgs) -> ResourceArgs:
-    """Return the fields of `InstanceInputs` as the properties of `Preflight`. `parse_preflight` reverses it.
+    """Return the fields of `CheckInputs` as the properties of `Preflight`. `parse_preflight` reverses it.
 
     Some have another name or shape, because the previous release must read the state to revert an upgrade (ADR 31).
     """
-    props = {key: value for key, value in args.items() if key not in _UNCHECKED_KEYS}
+    keys = set(keys_of(CheckInputs, ClusterSection, ReplicationSection)).difference(_UNCHECKED_KEYS)
+    props = {key: value for key, value in args.items() if key in keys}
     props["sentinels"] = props.pop("sentinel", None)
     props["settings"] = _convert(props.get("settings"), operator.itemgetter("live"))
     props["storage"] = _convert(props.pop("volumes"), _stored_storage)
@@ -123,7 +116,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     ) -> None:
         """Declare the checks. They start when the block of `collecting_objects` ends.
 
-        `args` and `component_names` are fields of `InstanceInputs`. `provider_id` is the ID of the program's Kubernetes
+        `args` and `component_names` are fields of `CheckInputs`. `provider_id` is the ID of the program's Kubernetes
         provider, if `connection` is derived from it.
         """
         self.connection = connection

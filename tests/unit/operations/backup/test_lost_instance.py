@@ -11,7 +11,7 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.operations.check.first_contents import check_first_contents
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec
+from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec, PreviousBootstrap
 
 NAME = "20260101-000000-abcd"
 BACKUP = {"name": NAME, "namespace": NAMESPACE, "instance": INSTANCE, "owner": "old", "keys": 5, "sizeBytes": 500}
@@ -31,9 +31,9 @@ def _destination(fake: FakeApi, jobs: FakeJobs) -> None:
     ("desired", "is_lost", "fact"),
     [
         (BACKED_UP, False, NAME),
-        (replace(BACKED_UP, bootstrap=SEED, previous_origin=SEED.origin), True, NAME),
+        (replace(BACKED_UP, bootstrap=SEED, previous_bootstrap=PreviousBootstrap(requested=SEED.origin)), True, NAME),
         (replace(CACHE, persistent=True), True, "gone"),
-        (replace(CACHE, bootstrapped=SEED.origin), True, "gone"),
+        (replace(CACHE, previous_bootstrap=PreviousBootstrap(completed=SEED.origin)), True, "gone"),
     ],
     ids=["new stack", "outdated origin", "volumes", "removed bootstrap"],
 )
@@ -81,7 +81,7 @@ def test_unreadable_backup_may_be_the_instances_own(
 ) -> None:
     monkeypatch.setitem(LISTING, "backups", [BACKUP] if bootstrap else [])
     monkeypatch.setitem(LISTING, "unreadable", ["20270101-000000-abcd"])
-    desired = replace(BACKED_UP, bootstrap=bootstrap, previous_origin=SEED.origin)
+    desired = replace(BACKED_UP, bootstrap=bootstrap, previous_bootstrap=PreviousBootstrap(requested=SEED.origin))
     with pytest.raises(ChangeRefusedError, match="20270101-000000-abcd"):
         check_first_contents(desired, api, Mock(Engine), is_lost=False)
 

@@ -25,9 +25,9 @@ from valkeyctl.kube.ownership import kind_path, metadata_patch
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
 from valkeyctl.kube.sentinels import sentinel_access_of
-from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.props import AssignmentInputs, endpoint_outputs
+from valkeyctl.operations.inputs.props import AssignmentInputs, GroupInputs, SharedInputs, endpoint_outputs
 from valkeyctl.operations.steps.auth.pods import list_hashes, servers_using
 
 #: The `type` that binding libraries look for. Valkey has none of its own, and is the `provider`.
@@ -76,7 +76,7 @@ class Target:
         return found
 
 
-def targets_of(inputs: PreflightInputs | AssignmentInputs) -> list[Target]:
+def targets_of(inputs: SharedInputs) -> list[Target]:
     """Return the Secrets, followed by the Role and RoleBinding in each other namespace.
 
     The agents do not get `create`, with which they could request the token of any ServiceAccount there.
@@ -199,9 +199,10 @@ class PodAcls:
 
     def sentinels(self) -> Sequence[Acl]:
         """Return the ACL of each Sentinel."""
-        if (config := self.desired.sentinel_config) is None:
+        desired = self.desired
+        if not isinstance(desired, GroupInputs) or (config := desired.replication.sentinel) is None:
             return []
-        access = sentinel_access_of(config, self.desired.group, self.api, self.desired.transport, Credentials())
+        access = sentinel_access_of(config, desired.group, self.api, desired.transport, Credentials())
         with ConnectionPool(access.dialer, timeout_s=TIMEOUT_S) as pool:
             acls = pool.each(access.discovery(), lambda client: listed_hashes(client.execute([("ACL", "LIST")])[0]))
         return [acl for acl in acls.values() if acl and not isinstance(acl, ValkeyctlError)]
@@ -214,9 +215,9 @@ def _addresses(desired: AssignmentInputs, spec: ConnectionSecretSpec) -> Mapping
     port = endpoints["port"]
     values = {"type": BINDING_TYPE, "provider": "valkey", "host": host, "port": str(port), "username": spec.user}
     values["ssl"] = "true" if (desired.credentials or {}).get("tls") else "false"
-    if desired.replication is None:
+    if not isinstance(desired, GroupInputs):
         values["cluster.nodes"] = f"{host}:{port}"
-    if (sentinels := desired.sentinel_config) is not None:
+    elif (sentinels := desired.replication.sentinel) is not None:
         # With a user name, Sentinels that have `anonymousDiscovery` accept the password too.
         values |= {"sentinel.master": sentinels.name, "sentinel.username": DEFAULT}
         values["sentinel.nodes"] = ",".join(sentinels.hosts)
@@ -224,7 +225,7 @@ def _addresses(desired: AssignmentInputs, spec: ConnectionSecretSpec) -> Mapping
 
 
 def _writer(desired: AssignmentInputs, api: Api) -> CredentialWriter:
-    return CredentialWriter(api, desired.namespace, desired, PodAcls(api, desired))
+    return CredentialWriter(api, desired.namespace, desired.published(), PodAcls(api, desired))
 
 
 def describe_drift(desired: AssignmentInputs, api: Api) -> list[str]:

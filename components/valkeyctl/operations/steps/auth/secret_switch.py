@@ -23,11 +23,11 @@ from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.credential_writer import Data, encode_data
 from valkeyctl.kube.labels import PASSWORD_KEY, connection_secret_name, secret_name, system_secret_name
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import CommonState
 from valkeyctl.kube.secrets import mounts_password_secret, password_in_use, password_restore_commands, read_credentials
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import SharedInputs
 
 
 def check(change: Change) -> None:
@@ -88,7 +88,7 @@ def _refuse_third_password(new: PreflightInputs) -> None:
         )
 
 
-def begin(desired: AssignmentInputs, previous: DesiredState | None, api: Api) -> None:
+def begin(desired: SharedInputs, previous: CommonState | None, api: Api) -> None:
     """Make all servers accept both passwords, if `previous` names another Secret or a switch is unfinished.
 
     Call it before `desired` is published. Until then, the connection Secret has the password that applications use.
@@ -114,7 +114,7 @@ def begin(desired: AssignmentInputs, previous: DesiredState | None, api: Api) ->
         api.merge(_path(desired, system_secret_name(desired.instance)), {"data": data})
 
 
-def finish(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
+def finish(desired: SharedInputs, api: Api, engine: Engine) -> None:
     """Let the previous password expire, once no Pod is outdated. Idempotent. Raises KubeError."""
     name = system_secret_name(desired.instance)
     system = SystemSecret(_read(desired, name, api))
@@ -133,7 +133,7 @@ def _is_switching(system: SystemSecret) -> bool:
     return bool(system.staged(DEFAULT)) and not is_generated_rotation
 
 
-def _source_of(state: DesiredState) -> tuple[str, str] | None:
+def _source_of(state: CommonState) -> tuple[str, str] | None:
     """Return the Secret and the key with the password of `default`, or None if that user needs none."""
     for spec in state.connection_secrets:
         if spec.user == DEFAULT and spec.password_secret and spec.password_keys:
@@ -141,9 +141,9 @@ def _source_of(state: DesiredState) -> tuple[str, str] | None:
     return None
 
 
-def _read(desired: AssignmentInputs, secret: str, api: Api) -> Data:
+def _read(desired: SharedInputs, secret: str, api: Api) -> Data:
     return decode_data(api.find(_path(desired, secret)))
 
 
-def _path(desired: AssignmentInputs, secret: str) -> str:
+def _path(desired: SharedInputs, secret: str) -> str:
     return path_of("v1", "secrets", desired.namespace, secret)

@@ -27,7 +27,7 @@ from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout, write_lockout
 from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import AssignmentInputs, ClusterInputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client
 from valkeyctl.operations.steps.backup.commands import describe_contents, require_template
 from valkeyctl.operations.steps.backup.diagnosis import JobError
@@ -100,7 +100,7 @@ class BootstrapPhase:
         origin = {"bootstrapped": record.origin} if record.state is BootstrapState.COMPLETE else {}
         # A Pod may have removed tokens from the record.
         spec = self.desired.bootstrap
-        tokens = (*self.desired.restore_tokens, *record.used_tokens, spec and spec.token)
+        tokens = (*self.desired.previous_bootstrap.tokens, *record.used_tokens, spec and spec.token)
         return {**origin, "restore_tokens": list(dict.fromkeys(filter(None, tokens)))}
 
     def prepare(self, updater: AnyUpdater) -> None:
@@ -266,7 +266,7 @@ class BootstrapPhase:
         self._record = record
 
 
-def layout_of_backup(desired: AssignmentInputs, operation: Operation) -> Layout:
+def layout_of_backup(desired: ClusterInputs, operation: Operation) -> Layout:
     """Return the balanced layout that is closest to the backup's, or `desired.layout` for another number of shards.
 
     Scaling leaves another layout than a new cluster has. Large keys or hash tags from two shards of the backup could

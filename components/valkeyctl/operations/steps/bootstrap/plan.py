@@ -30,10 +30,12 @@ def plan_bootstrap(
     if record is not None and record.state is BootstrapState.STARTED and lockout is LockoutState.ENDED:
         record = replace(record, state=BootstrapState.COMPLETE)  # Clients are admitted only after a restore has ended.
     may_be_deleted = not (status and status.original)
-    has_run_before = desired.bootstrapped or (formed and desired.restore_tokens)
+    has_run_before = desired.previous_bootstrap.completed or (formed and desired.previous_bootstrap.tokens)
     if record is None and may_be_deleted and has_run_before:
-        record = BootstrapRecord(BootstrapState.COMPLETE, desired.bootstrapped, used_tokens=desired.restore_tokens)
-    used = (*desired.restore_tokens, *(record.used_tokens if record else ()))
+        record = BootstrapRecord(
+            BootstrapState.COMPLETE, desired.previous_bootstrap.completed, used_tokens=desired.previous_bootstrap.tokens
+        )
+    used = (*desired.previous_bootstrap.tokens, *(record.used_tokens if record else ()))
     unfinished = record if record and (record.is_preparing or record.state is BootstrapState.STARTED) else None
     has_new_token = spec is not None and spec.token not in ("", *used)
     resumes = spec is not None and unfinished is not None and spec.token == unfinished.token
@@ -80,7 +82,7 @@ def discards_data(desired: AssignmentInputs, record: BootstrapRecord, lockout: L
     Otherwise it finds the instance empty, or deletes the partial copy of an earlier attempt.
     """
     if record.is_preparing:
-        return record.is_in_place and record.token not in desired.restore_tokens
+        return record.is_in_place and record.token not in desired.previous_bootstrap.tokens
     return record.state is BootstrapState.STARTED and lockout is not LockoutState.DISCARDABLE
 
 

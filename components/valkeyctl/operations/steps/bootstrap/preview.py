@@ -26,7 +26,7 @@ from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout
 from valkeyctl.kube.records.status import read_kubernetes_cluster, read_status
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec
+from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec, ClusterInputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, kube_client
 from valkeyctl.operations.observe.live_instance import find_instance
 from valkeyctl.operations.steps.bootstrap.estimate import NotReadableError, estimate
@@ -150,7 +150,8 @@ def _creator(api: Api, desired: AssignmentInputs, spec: BootstrapSpec) -> Creato
 def _capacity(desired: AssignmentInputs) -> Capacity:
     """Return the limits that the desired settings give the servers. A missing setting has Valkey's default."""
     settings = {**(desired.settings or {}).get("restart", {}), **desired.live_settings}
-    databases = settings.get("databases", 16) if desired.cluster is None else settings.get("cluster-databases", 1)
+    is_cluster = isinstance(desired, ClusterInputs)
+    databases = settings.get("cluster-databases", 1) if is_cluster else settings.get("databases", 16)
     return Capacity(
         shards=desired.shards,
         maxmemory=int(settings.get("maxmemory", 0)),

@@ -35,7 +35,7 @@ from valkeyctl.kube.pods.workloads import (
     shard_of,
     template_of,
 )
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import CommonState
 
 
 def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[CompletedStep]:
@@ -60,7 +60,7 @@ def is_temporary(pod: Object) -> bool:
     return TEMPORARY_LABEL in (pod["metadata"].get("labels") or {})
 
 
-def label_temporary_pods(discovery: MemberDiscovery, desired: DesiredState) -> None:
+def label_temporary_pods(discovery: MemberDiscovery, desired: CommonState) -> None:
     """Label the existing Pods of the temporary replicas, and unlabel those that have become permanent. Idempotent.
 
     With two Kubernetes nodes or zones, a rollout could otherwise end with both permanent members in the same one.

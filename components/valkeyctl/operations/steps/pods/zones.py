@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
 
 from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
@@ -20,7 +19,7 @@ from valkeyctl.kube.labels import ZONE_LABEL, replicas_service_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.placement import read_node_zones
 from valkeyctl.kube.records.status import write_zones
-from valkeyctl.operations.inputs.session import AnySession, ReplicationSession, Session, SpecT
+from valkeyctl.operations.inputs.session import AnySession, DesiredT, ReplicationSession, Session, SpecT
 
 _MAX_LISTED_PODS = 4
 
@@ -41,7 +40,7 @@ def record_zones(session: AnySession, recorded: Mapping[str, str]) -> Mapping[st
 def _read_zones(session: AnySession, recorded: Mapping[str, str], *, all_nodes: bool) -> Mapping[str, str]:
     """Read the Nodes, or return the `recorded` zones if no Pod depends on them. Raises KubeError."""
     pods = session.discovery.pods()
-    sentinels = session.desired.sentinel_config
+    sentinels = session.desired.published().sentinel_config
     if sentinels is not None:
         pods += SentinelDiscovery(session.api, session.ref.namespace, sentinels.set_name).pods()
     unlabeled = (pod for pod in pods if ZONE_LABEL not in (pod["metadata"].get("labels") or {}))
@@ -49,7 +48,7 @@ def _read_zones(session: AnySession, recorded: Mapping[str, str], *, all_nodes: 
     return read_node_zones(session.api, nodes, all_nodes=all_nodes) if nodes else recorded
 
 
-def set_server_zones(session: Session[SpecT], zones: Mapping[str, str], operation: Operation) -> None:
+def set_server_zones(session: Session[DesiredT, SpecT], zones: Mapping[str, str], operation: Operation) -> None:
     """Set `availability-zone` on the running servers. A server that fails causes a warning. Raises KubeError.
 
     The agents' mounts get the record up to a minute later. By then, the applications that depend on this update have
@@ -68,7 +67,7 @@ def set_server_zones(session: Session[SpecT], zones: Mapping[str, str], operatio
                 operation.warn(f"cannot set {ZONE_DIRECTIVE} on {member}, so its agent sets it later: {result.problem}")
 
 
-def _endpoints(session: Session[Any], zones: Mapping[str, str]) -> list[Endpoint]:
+def _endpoints(session: Session[DesiredT, SpecT], zones: Mapping[str, str]) -> list[Endpoint]:
     return [endpoint.with_zone(zones) for member, endpoint in session.discovery().items() if member in session.members]
 
 
@@ -78,13 +77,13 @@ def changed_zone_hints(session: ReplicationSession, zones: Mapping[str, str]) ->
         current = read_endpoints(session.api, session.ref.namespace, session.ref.instance)
     except ApiNotFoundError:
         return []
-    endpoints = _endpoints(session, zones) if session.desired.has_zone_hints else None
+    endpoints = _endpoints(session, zones) if session.desired.replication.zone_hints else None
     return [changed for one in current.ro if (changed := with_zone_hints(one, endpoints)) is not None]
 
 
 def are_zone_hints_outdated(session: ReplicationSession, recorded: Mapping[str, str]) -> bool:
     """Return whether the spec requests hints, and an update would correct them. Read-only. Raises KubeError."""
-    if not session.desired.has_zone_hints:
+    if not session.desired.replication.zone_hints:
         return False
     zones = recorded
     with suppress(KubeError):  # RBAC may not allow reading Nodes.
@@ -94,7 +93,7 @@ def are_zone_hints_outdated(session: ReplicationSession, recorded: Mapping[str, 
 
 def zone_hints_warning(session: ReplicationSession, zones: Mapping[str, str]) -> str:
     """Return why `trafficDistribution` has no effect, or "" if it has one or is not set. Raises KubeError."""
-    if not session.desired.has_zone_hints:
+    if not session.desired.replication.zone_hints:
         return ""
     service = session.api.find(
         path_of("v1", "services", session.ref.namespace, replicas_service_name(session.ref.instance))

@@ -37,7 +37,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_failover_modes, read_pod_states
 from valkeyctl.kube.records.status import InstanceStatus, recorded_primary
 from valkeyctl.kube.replication import with_lease_holder
-from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef
+from valkeyctl.operations.inputs.props import GroupInputs, InstanceRef
 from valkeyctl.operations.steps.primary.switchover import (
     DECISION_CACHE_S,
     SWITCHOVER_TIMEOUT_S,
@@ -241,17 +241,17 @@ class LeaseStrategy(SwitchoverStrategy):
         return lease
 
 
-def vacate_unused_lease(api: Api, desired: AssignmentInputs) -> None:
+def vacate_unused_lease(api: Api, desired: GroupInputs) -> None:
     """Vacate the Lease before the update promotes a server, unless Lease failover is enabled. Idempotent.
 
     A conflict with a concurrent renewal is ignored: a promotion needs a second observation, which calls this again.
     Raises KubeError.
     """
-    if desired.automatic_failover_s is None:
+    if desired.replication.automatic_failover_s is None:
         _vacate(api, desired, None)
 
 
-def vacate_stale_lease(api: Api, desired: AssignmentInputs, before: InstanceStatus | None) -> None:
+def vacate_stale_lease(api: Api, desired: GroupInputs, before: InstanceStatus | None) -> None:
     """Vacate a stale Lease when Lease failover is enabled again. Idempotent.
 
     Call this before the agents receive the new failover mode. Raises KubeError.
@@ -259,7 +259,7 @@ def vacate_stale_lease(api: Api, desired: AssignmentInputs, before: InstanceStat
     previous_spec = before.desired if before else None
     primary = recorded_primary(before)
     lease_reenabled = (
-        desired.automatic_failover_s is not None
+        desired.replication.automatic_failover_s is not None
         and previous_spec is not None
         and previous_spec.automatic_failover_s is None
     )
@@ -267,7 +267,7 @@ def vacate_stale_lease(api: Api, desired: AssignmentInputs, before: InstanceStat
         _vacate(api, desired, primary)
 
 
-def _vacate(api: Api, desired: AssignmentInputs, primary: int | None) -> None:
+def _vacate(api: Api, desired: GroupInputs, primary: int | None) -> None:
     """Vacate the Lease unless the agent of the member with ordinal `primary` acquired it itself.
 
     An appointed holder whose agent does not use the Lease never renews it, so another member would acquire it and be

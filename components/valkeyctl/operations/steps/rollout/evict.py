@@ -166,7 +166,7 @@ class PodReplacer:
     `pods` is the cached state of the desired members' Pods.
     """
 
-    session: Session[Any]
+    session: Session[Any, Any]
     operation: Operation
     reporter: ProgressReporter
     start_deadline: PodStartDeadline

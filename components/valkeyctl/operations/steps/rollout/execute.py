@@ -323,8 +323,9 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         session = self._session
         replacer = self._replacer
         is_new = not session.spec.formed
+        desired = session.desired.published()
         for _ in range(_PLACEMENT_ATTEMPTS):
-            if session.desired.spread_primaries or session.desired.protects_majority or is_new:
+            if desired.spread_primaries or desired.protects_majority or is_new:
                 replacer.refresh()
             spec = with_placed_primaries(session, view, replacer.pods, replacer.operation, is_new=is_new)
             if isinstance(plan(spec, view), Done):
@@ -377,7 +378,7 @@ def with_placed_primaries(
 
     If spreading is enabled and RBAC forbids reading Nodes, `operation` receives a notice. Raises KubeError.
     """
-    desired = session.desired
+    desired = session.desired.published()
     default_axes = ("zone", "node") if is_new else ()
     axes = desired.spread_primaries or default_axes
     if not axes:
@@ -388,5 +389,5 @@ def with_placed_primaries(
     if not placement.can_read_nodes and desired.spread_primaries:
         operation.progress(_NO_ZONES)
     return with_spread_primaries(
-        session.spec, view, placement, prefer_zero=desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
+        session.spec, view, placement, prefer_zero=session.desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
     )

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import GroupInputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S
 from valkeyctl.operations.observe.live_instance import LiveGroup, find_group
 from valkeyctl.operations.steps.bootstrap.preview import preview_first_sync
@@ -50,10 +50,10 @@ class LiveSource:
         return pluralize(max((node.keys for node in self.view.nodes.values()), default=0), "key")
 
 
-def preview_source(desired: AssignmentInputs, log: Engine) -> None:
+def preview_source(desired: GroupInputs, log: Engine) -> None:
     """Log the planned steps. Raises BlockedError for a promotion or a failback that needs consent."""
     live = _observe(desired)
-    source = desired.source
+    source = desired.replication.source
     if live is None and source is not None and source != desired.previous_source:
         preview_first_sync(desired, source, log)
         end = "it is promoted" if source.standby else "`bootstrap` is removed, which is the cutover"
@@ -64,7 +64,7 @@ def preview_source(desired: AssignmentInputs, log: Engine) -> None:
         log.log_planned(line, warn=warn)
 
 
-def _observe(desired: AssignmentInputs) -> LiveSource | None:
+def _observe(desired: GroupInputs) -> LiveSource | None:
     with suppress(ValkeyctlError):  # `Preflight` reports an unreachable API server.
         group = find_group(desired.ref)
         if group is not None and group.status is not None and group.status.formed:
@@ -75,7 +75,7 @@ def _observe(desired: AssignmentInputs) -> LiveSource | None:
     return None
 
 
-def _await_report(group: LiveGroup, desired: AssignmentInputs) -> SourceReport | None:
+def _await_report(group: LiveGroup, desired: GroupInputs) -> SourceReport | None:
     """Request a report on the source. For a promotion without data loss, retry until it has the source's history."""
     # The address of a fenced source leads to no server for a moment after the fence, or after a lost Pod.
     needs_source = desired.promotion_token and not desired.allow_data_loss
@@ -90,10 +90,10 @@ def _await_report(group: LiveGroup, desired: AssignmentInputs) -> SourceReport |
     return report
 
 
-def describe_changes(desired: AssignmentInputs, live: LiveSource) -> Lines:
+def describe_changes(desired: GroupInputs, live: LiveSource) -> Lines:
     """Yield the lines for an instance that has been Ready. Pure. Raises like `preview_source`."""
     before = live.current
-    after = desired.source
+    after = desired.replication.source
     if after is None and before is not None:
         yield from (_describe_promotion if before.standby else _describe_cutover)(desired, before, live)
     elif after is None and (previous := desired.previous_source) is not None:
@@ -114,7 +114,7 @@ def describe_changes(desired: AssignmentInputs, live: LiveSource) -> Lines:
             yield f"the update cannot succeed yet: {problem}", True
 
 
-def _describe_fence(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
+def _describe_fence(desired: GroupInputs, source: SourceConfig, live: LiveSource) -> Lines:
     view = live.view
     address = source.address
     has_standby = any(view.member_at(one.at) is None for node in view.nodes.values() for one in node.replicas)
@@ -130,7 +130,7 @@ def _describe_fence(desired: AssignmentInputs, source: SourceConfig, live: LiveS
         raise failback_error(source, f"no standby replicates this instance, so the update would {failback}")
 
 
-def _describe_promotion(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
+def _describe_promotion(desired: GroupInputs, source: SourceConfig, live: LiveSource) -> Lines:
     if live.view.primaries:
         yield f"stay writable, and do not become a standby of {source.address}", False
     elif reverts_fence(desired, live.record):
@@ -155,8 +155,8 @@ def _describe_promotion(desired: AssignmentInputs, source: SourceConfig, live: L
         yield f"promote the standby once that is safe, which it is not now: {obstacle}", True
 
 
-def _describe_cutover(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
-    has_failover = desired.automatic_failover_s or desired.sentinel_config
+def _describe_cutover(desired: GroupInputs, source: SourceConfig, live: LiveSource) -> Lines:
+    has_failover = desired.replication.automatic_failover_s or desired.replication.sentinel
     failover = " and enable automatic failover" if has_failover else ""
     steps = f"wait until its writes have stopped and are replicated, disconnect from it, then accept writes{failover}"
     yield f"cut over from {source.address}: {steps}; its later writes are not copied, and this cannot be undone", False

@@ -17,7 +17,7 @@ from valkeyctl.kube.api.portforward import DIRECT, SocketLike, open_tunnel
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.serialization import decode
-from valkeyctl.operations.inputs.props import AssignmentInputs, InstanceRef
+from valkeyctl.operations.inputs.props import GroupInputs, InstanceRef
 from valkeyctl.operations.inputs.session import read_published_state
 from valkeyctl.operations.steps.pods.agents import request_agent
 
@@ -29,7 +29,7 @@ _REQUEST_TIMEOUT_S = 3.0
 _REQUEST_INTERVAL_S = 0.3
 
 
-def promotion_timeout_s(desired: AssignmentInputs, report: SourceReport | None) -> float:
+def promotion_timeout_s(desired: GroupInputs, report: SourceReport | None) -> float:
     """Return the seconds after which a promotion that still has an obstacle is refused or forced. Pure.
 
     A missing report says nothing about the source, and refusing a planned promotion leaves both sites read-only.

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
-from valkeyctl.operations.inputs.props import AssignmentInputs
+from valkeyctl.operations.inputs.props import GroupInputs
 
 IDLE_S = 3.0
 """Seconds without a write after which the source's clients count as stopped."""
@@ -78,7 +78,7 @@ def _source_obstacle(report: SourceReport | None, stream: str, offset: int) -> s
     return ""
 
 
-def reverts_fence(desired: AssignmentInputs, record: SourceRecord | None) -> bool:
+def reverts_fence(desired: GroupInputs, record: SourceRecord | None) -> bool:
     """Return whether the spec reverts a fence that has issued no token. Pods can write `record`, but not the state."""
     return record is not None and record.is_fencing and desired.previous_source is None
 

@@ -51,7 +51,7 @@ class SourceUpdate:
         self._context = context
         self._loop = loop
         self._desired = session.desired
-        self._source = session.desired.source
+        self._source = session.desired.replication.source
         self._reports = reports.ReportPoller(session.discovery, session.ref.transport)
         self._previous: SourceConfig | None = None
         self._is_synced = False
