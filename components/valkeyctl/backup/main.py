@@ -181,7 +181,7 @@ def _list(job: Job, _args: argparse.Namespace) -> Result:
 
 def _verify(job: Job, args: argparse.Namespace) -> Result:
     storage = job.storage()
-    manifest = find_backup(storage, args.name, creator=job.creator(), allow_shrunken=True, warn=job.report.warn)
+    manifest = find_backup(storage, args.name, creator=job.creator(), is_drill=True, warn=job.report.warn)
     _warn_if_shrunken(manifest, job.report)
     result = verify_backup(storage, manifest, job.scratch)
     if job.variables.get(RECORD_VARIABLE):

@@ -32,7 +32,7 @@ def find_backup(
     *,
     creator: Creator | None = None,
     any_instance: bool = False,
-    allow_shrunken: bool = False,
+    is_drill: bool = False,
     warn: Callable[[str], None] | None = None,
 ) -> Manifest:
     """Return the backup `name`, or the newest one for `LATEST`. Read-only. The keyword arguments apply to `LATEST`.
@@ -41,12 +41,14 @@ def find_backup(
         creator: The instance among whose backups to choose, or None to choose among all.
         any_instance: Whether another instance's backups are used if `creator` has none. Set it only if the user has
             named the location as the origin.
-        allow_shrunken: Whether the newest backup may be far smaller than an earlier one.
+        is_drill: Whether the backup is only verified. It may then be far smaller than an earlier one, or older than a
+            backup of another instance with the same namespace and name.
         warn: Receives a message for each backup that does not count.
 
     Raises:
         NotFoundError: There is no such backup.
-        PermanentError: The newest backup is unreadable, incomplete or shrunken, or several instances qualify.
+        PermanentError: The newest backup is unreadable, incomplete or shrunken, several instances qualify, or an
+            instance with the namespace and name of `creator` has a newer backup.
         StorageError: The storage cannot be read.
     """
     if name != LATEST:
@@ -63,9 +65,11 @@ def find_backup(
     _refuse_unreadable_after(latest, listing)
     if latest is None:
         raise _no_backup_error(creator, backups, listing)
+    if creator is not None and not is_drill:
+        _refuse_newer_namesake(latest, [backup for backup in backups if creator.has_same_names(backup)], listing)
     if latest.name in listing.excluded:
         raise _incomplete_error(candidates, listing)
-    if latest.shrunk_from and not allow_shrunken:
+    if latest.shrunk_from and not is_drill:
         raise _shrunken_error(latest, backups)
     return latest
 
@@ -87,6 +91,20 @@ def _refuse_ambiguous(candidates: Sequence[Manifest], listing: Listing) -> None:
             f"`{LATEST}` is ambiguous, because {listing.location} has the backups of several instances",
             cause=f"their newest backups are {_describe_series(candidates)}",
             remedy="Name a backup from `valkeyctl backup list`, and give each instance a `path` of its own.",
+        )
+
+
+def _refuse_newer_namesake(latest: Manifest, namesakes: Sequence[Manifest], listing: Listing) -> None:
+    """Raise PermanentError if one of the `namesakes` is newer than `latest`.
+
+    It may be of a second site that has served the clients, or of a rehearsal. Only a person can tell which.
+    """
+    if newer := [backup for backup in namesakes if backup.start_time > latest.start_time]:
+        raise PermanentError(
+            f"`{LATEST}` is ambiguous, because {listing.location} has a newer backup of another instance with the same "
+            "namespace and name",
+            cause=f"its own newest backup is {latest.name}, which is older than {_describe_series(newer)}",
+            remedy="Set `bootstrap.backup.name` to the backup that has the data you want.",
         )
 
 

@@ -163,7 +163,7 @@ class LocalBackups:
     def verify(self, name: str) -> Mapping[str, Any]:
         """Check a backup's checksums and, if `valkey-server` is on PATH, load its files. Otherwise `keys` is None."""
         report = self.operation
-        manifest = find_backup(self.storage, name, creator=self.creator, allow_shrunken=True, warn=report.warn)
+        manifest = find_backup(self.storage, name, creator=self.creator, is_drill=True, warn=report.warn)
         if manifest.shrunk_from:
             report.warn(f"backup {manifest.name} is far smaller than {', '.join(manifest.shrunk_from)}")
         with tempfile.TemporaryDirectory() as directory:

@@ -12,7 +12,7 @@ import json
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -45,8 +45,9 @@ from valkey_components.manifests.metadata import Identity
 from valkeyctl.backup import main
 from valkeyctl.backup.connection import UnavailableError
 from valkeyctl.backup.create import BackupRun
+from valkeyctl.backup.manifest import write_manifest
 from valkeyctl.backup.report import Reporter
-from valkeyctl.backup.storage import StorageError
+from valkeyctl.backup.storage import DirectoryStorage, StorageError
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.kube.api.client import Api, connect
@@ -558,3 +559,33 @@ def test_lost_instance_is_restored_again(stage: Stage, origin: Servers) -> None:
         stage.env.update()
     assert stage.env.update(bootstrap=spec)["phase"] == "Ready"
     assert (stage.keys, len(stage.jobs)) == (FILLED, 2)
+
+
+def store_for_second_site(storage: Path, servers: Servers, count: int) -> str:
+    """Take `count` backups as another stack in another Kubernetes cluster, and return the name of the last one."""
+    names = [f"20261201-030000-{number:04x}" for number in range(count)]
+    for name in names:
+        manifest = store_backup(servers, storage, name)
+        elsewhere = replace(manifest, namespace="valkey", owner="second site", kubernetes_cluster="west", series="west")
+        write_manifest(DirectoryStorage(storage), elsewhere)
+    return names[-1]
+
+
+@pytest.mark.parametrize(("count", "wants_own"), [(3, True), (30, False)])
+def test_latest_stops_at_a_newer_backup_of_a_second_site_until_one_is_named(
+    stage: Stage, origin: Servers, count: int, *, wants_own: bool
+) -> None:
+    storage = stage.pod.storage
+    own = replace(store_backup(origin, storage), namespace="valkey", started_at="2026-11-30T03:00:00Z")
+    write_manifest(DirectoryStorage(storage), own)
+    origin.write(("SET", "written", "at the second site"))
+    newer = store_for_second_site(storage, origin, count)
+    stage.declare(backup={"name": "latest"})
+    with pytest.raises(ValkeyctlError, match=f"{BACKUP}.*{newer} of valkey/sessions .second site"):
+        stage.env.create()
+    assert stage.keys == 0
+    assert stage.run("verify").result["backup"] == BACKUP
+
+    stage.declare(backup={"name": BACKUP if wants_own else newer})
+    assert stage.env.create()["phase"] == "Ready"
+    assert stage.keys == (FILLED if wants_own else FILLED + 1)

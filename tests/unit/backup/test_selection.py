@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.backup.stored_backups import NOW, store, store_of
+from tests.unit.backup.stored_backups import DATA, NOW, store, store_of
 from valkeyctl.backup.manifest import Creator, Manifest, list_backups, read_listing, write_manifest
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.retention import Retention
@@ -62,9 +62,11 @@ def test_manifests_without_their_files_displace_no_backup(storage: DirectoryStor
     assert find_backup(storage) == newest
 
 
-def test_latest_stops_only_at_an_incomplete_backup_of_its_own(storage: DirectoryStorage, real: Manifest) -> None:
+def test_latest_does_not_skip_an_incomplete_backup(storage: DirectoryStorage, real: Manifest) -> None:
     store_without_file(storage, 2, "other")
-    assert find_backup(storage, creator=PROD) == real
+    assert find_backup(storage, creator=PROD, is_drill=True) == real
+    with pytest.raises(PermanentError, match="newer backup"):  # Its files may still be on their way from a second site.
+        find_backup(storage, creator=PROD)
     incomplete = store_without_file(storage, 1)
     with pytest.raises(PermanentError, match=f"{incomplete.name}/shard-0.rdb is missing") as refusal:
         find_backup(storage, creator=PROD)
@@ -107,3 +109,38 @@ def test_successor_finds_its_backup_beside_a_newer_one(storage: DirectoryStorage
 def test_instance_that_adopted_the_series_does_not_supply_the_latest(storage: DirectoryStorage, real: Manifest) -> None:
     write_manifest(storage, replace(store(storage, 0, instance="carts"), adopted_series=(real.series,)))
     assert find_backup(storage, creator=PROD).name == real.name
+
+
+@pytest.mark.parametrize("any_instance", [False, True])
+@pytest.mark.parametrize("case", ["lost namespace", "lost cluster"])
+def test_restore_stops_at_a_newer_backup_of_a_second_site(
+    storage: DirectoryStorage, real: Manifest, case: str, *, any_instance: bool
+) -> None:
+    original = SUCCESSORS[case]
+    newer = store_of(storage, 1, "second-site")
+    with pytest.raises(PermanentError, match=f"{real.name}.*{newer.name} of .*second-site"):
+        find_backup(storage, creator=original, any_instance=any_instance)
+    assert [find_backup(storage, backup.name, creator=original) for backup in (real, newer)] == [real, newer]
+    assert find_backup(storage, creator=original, is_drill=True) == real
+
+
+def test_older_backup_of_a_second_site_blocks_nothing(storage: DirectoryStorage, real: Manifest) -> None:
+    store_of(storage, 10, "second-site")
+    assert find_backup(storage, creator=PROD) == real
+
+
+@pytest.mark.parametrize("count", [3, 30, 300])
+def test_second_site_is_found_among_tenants_that_block_nothing(
+    storage: DirectoryStorage, real: Manifest, count: int
+) -> None:
+    template = store_of(storage, 1, "tenant")
+    for number in range(count):
+        tenant = replace(template, namespace=f"tenant-{number}", series="")
+        tenant = replace(tenant, name=f"{template.name[:-4]}{number:04x}") if number else tenant
+        storage.write(tenant.path_of(tenant.shards[0]), [DATA])
+        write_manifest(storage, tenant)
+    assert find_backup(storage, creator=PROD) == real
+    newer = store_of(storage, 2, "second-site")
+    with pytest.raises(PermanentError, match=newer.name) as refusal:
+        find_backup(storage, creator=PROD)
+    assert "tenant" not in refusal.value.cause

@@ -100,9 +100,9 @@ def test_latest_is_refused_in_a_path_that_several_instances_use(storage: Directo
     assert find_backup(storage, sessions.name) == sessions
 
 
-def test_latest_of_an_owner_ignores_other_stacks(storage: DirectoryStorage) -> None:
+def test_drill_of_an_owner_ignores_other_stacks(storage: DirectoryStorage) -> None:
     prod, _ = store_of(storage, 1, "prod"), store_of(storage, 0, "drill")
-    assert find_backup(storage, "latest", creator=Creator("valkey", "sessions", prod.owner)) == prod
+    assert find_backup(storage, "latest", creator=Creator("valkey", "sessions", prod.owner), is_drill=True) == prod
     with pytest.raises(PermanentError, match="acme/valkey/drill/sessions"):
         find_backup(storage, "latest", creator=Creator("valkey", "sessions", "acme/valkey/new/sessions"))
 
