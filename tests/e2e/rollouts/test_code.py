@@ -120,7 +120,7 @@ def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(
 
     with release(stack, "exit 1", PROBE, SENTINEL_PROBE):
         failed = stack.up("--continue-on-error", expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
-    assert "container server restarted" in failed.output
+    assert "its container server exited" in " ".join(failed.output.split())
     # In a StatefulSet of servers, the release reaches only the extra copy.
     assert "cache-s0-2" in pods(sandbox)
     one_of_each = ["orders-sentinel", "sessions-s0"]

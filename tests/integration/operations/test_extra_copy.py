@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -17,12 +18,13 @@ from tests.integration.providers.replication_env import FIRST, SECOND, THIRD, As
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import TEMPORARY_LABEL
 from valkeyctl.operations.apply import publication
 from valkeyctl.operations.steps.pods import watch
 from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.steps.rollout import temporary_replicas
+from valkeyctl.operations.steps.rollout import crashes, temporary_replicas
 from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.execute import ClusterRollout, GroupRollout
 from valkeyctl.operations.steps.updater import Observation
@@ -238,3 +240,39 @@ def test_new_release_is_tried_once_and_on_the_extra_copy(instance: Instance, mon
     monkeypatch.setattr(publication, "read_release", Mock(return_value="0.5.0"))
     instance.roll_out()
     assert [THIRD in call.args[0] for call in wait.mock_calls] == [True]
+
+
+def crash(instance: Instance, member: Member) -> None:
+    """Report that a member's server has just been restarted after an exit."""
+    (server, *_) = instance.env.fake.objects[f"{PODS}/sessions-{member}"]["status"]["containerStatuses"]
+    now = datetime.now(UTC).isoformat()
+    server["lastState"] = {"terminated": {"exitCode": 139, "reason": "Error", "startedAt": now, "finishedAt": now}}
+    server["state"] = {"running": {"startedAt": now}}
+    instance.env.fake.put(f"{PODS}/sessions-{member}", instance.env.fake.objects[f"{PODS}/sessions-{member}"])
+
+
+@pytest.mark.parametrize("architecture", ["cluster", "failover", "replica"])
+@pytest.mark.parametrize(
+    ("step", "member"), [(REPLACED_REPLICA, THIRD), (REMOVED, SECOND)], ids=["halfway", "at the end"]
+)
+def test_crash_of_a_new_pod_fails_each_update_until_the_container_keeps_running(
+    instance: Instance, monkeypatch: pytest.MonkeyPatch, step: str, member: Member
+) -> None:
+    failure = f"new Pod sessions-{member} has crashed.*exited with 139"
+    instance.after[step] = lambda: crash(instance, member)
+    with pytest.raises(UpdateFailedError, match=failure):
+        instance.roll_out()
+    old_pods = {name for name, revision in instance.sets.revisions().items() if revision != NEW}
+    assert ("sessions-s0-0" in old_pods) == (step == REPLACED_REPLICA)
+
+    def crash_again(_crash: object) -> int:
+        crash(instance, member)
+        return 60
+
+    monkeypatch.setattr(crashes, "required_uptime_s", crash_again)
+    with pytest.raises(UpdateFailedError, match=failure):
+        instance.roll_out()
+    assert {name for name, revision in instance.sets.revisions().items() if revision != NEW} == old_pods
+
+    monkeypatch.setattr(crashes, "required_uptime_s", lambda _crash: 2)
+    instance.roll_out()

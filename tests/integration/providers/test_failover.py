@@ -310,12 +310,14 @@ def test_release_is_recorded_only_after_a_pod_has_stayed_ready(fake: FakeApi, mo
         (server,), ready = status["containerStatuses"], status["conditions"][-1]
 
         def restart(*_request: Any) -> None:
+            now = datetime.now(UTC).isoformat()
             server["restartCount"] += 1
-            server["state"]["running"]["startedAt"] = ready["lastTransitionTime"] = datetime.now(UTC).isoformat()
+            server["state"]["running"]["startedAt"] = ready["lastTransitionTime"] = now
+            server["lastState"] = {"terminated": {"exitCode": 137, "finishedAt": now}}
 
         with monkeypatch.context() as broken:
             broken.setattr(fake, "fault", restart)
-            with pytest.raises(UpdateFailedError, match="server restarted"):
+            with pytest.raises(UpdateFailedError, match="server exited with 137"):
                 env.update()
         assert published_release(fake.objects[DECLARED]) == VERSION
 

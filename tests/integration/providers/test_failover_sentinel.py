@@ -253,6 +253,24 @@ def test_sentinel_is_not_evicted_if_another_dies_during_pdb_wait(env: GroupEnv, 
     assert refused[0] in env.fake.objects
 
 
+@pytest.mark.usefixtures("sentinels")
+@pytest.mark.parametrize("updated", [(2,), (0, 1, 2)], ids=["halfway", "at the end"])
+def test_resumed_sentinel_rollout_neither_continues_nor_succeeds_just_after_a_crash(
+    env: GroupEnv, updated: tuple[int, ...]
+) -> None:
+    env.create()
+    previous = monitor_inputs(env)
+    env.fake.objects[f"{SETS}/sessions-sentinel"]["status"]["updateRevision"] = "r2"
+    pods = [env.fake.objects[f"{PODS}/sessions-sentinel-{ordinal}"] for ordinal in range(3)]
+    for ordinal in updated:
+        metadata = pods[ordinal]["metadata"]
+        metadata["annotations"][REVISION_ANNOTATION] = metadata["labels"]["controller-revision-hash"] = "r2"
+    pods[2]["status"]["containerStatuses"][0]["lastState"] = {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}
+    with pytest.raises(DeadlineExceededError, match=r"sessions-sentinel-2 to run for 60 s.*OOMKilled"):
+        SentinelMonitorProvider().update("id", previous, {**previous, "workload_revision": "r2", "timeout_s": 2.0})
+    assert all(f"{PODS}/sessions-sentinel-{ordinal}" in env.fake.objects for ordinal in range(3))
+
+
 def test_sentinel_set_diff_reports_template_label_and_password_changes(
     env: GroupEnv, sentinels: Sentinels, capsys: pytest.CaptureFixture[str]
 ) -> None:

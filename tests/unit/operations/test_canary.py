@@ -10,9 +10,10 @@ import pytest
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.state import Crash, PodState
 from valkeyctl.operations.plan.rollout_model import Replace, RolloutStep, SwitchPrimaries
 from valkeyctl.operations.steps.rollout.canary import Canary
+from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 
 OLD = PodState(Member(0, 0), "cache-s0-0", "Running", uid="0", code="old", ready=True, outdated=True)
 NEW = PodState(Member(0, 1), "cache-s0-1", "Running", uid="1", code="new", ready=True)
@@ -20,9 +21,9 @@ NEW = PodState(Member(0, 1), "cache-s0-1", "Running", uid="1", code="new", ready
 pytestmark = pytest.mark.parametrize("step", [Replace((OLD.member,)), SwitchPrimaries({0: 1})])
 
 
-def pod(*, ready_s: int = 100, agent_s: int = 100, ready: bool = True, period_s: int = 20, restarts: int = 0) -> Any:
+def pod(*, ready_s: int = 100, agent_s: int = 100, ready: bool = True, period_s: int = 20) -> Any:
     ready_at, started_at = ((datetime.now(UTC) - timedelta(seconds=age)).isoformat() for age in (ready_s, agent_s))
-    agent = {"name": "agent", "restartCount": restarts, "state": {"running": {"startedAt": started_at}}}
+    agent = {"name": "agent", "state": {"running": {"startedAt": started_at}}}
     probe = {"periodSeconds": period_s, "failureThreshold": 3, "timeoutSeconds": 15}
     server = {"name": "server", "livenessProbe": probe}
     condition = {"type": "Ready", "status": str(ready), "lastTransitionTime": ready_at}
@@ -34,7 +35,8 @@ def pod(*, ready_s: int = 100, agent_s: int = 100, ready: bool = True, period_s:
 
 
 def observing(*states: Any) -> Canary:
-    return Canary(Mock(pods=Mock(side_effect=[[state] for state in states])), Deadline(0, 30))
+    deadline = Deadline(0, 30)
+    return Canary(Mock(pods=Mock(side_effect=[[state] for state in states])), deadline, CrashWatch(deadline))
 
 
 @pytest.mark.parametrize("unproven", [{"ready_s": 76}, {"agent_s": 5}, {"ready": False}, {"period_s": 60}])
@@ -46,10 +48,11 @@ def test_the_rollout_waits_until_a_liveness_probe_would_have_failed(step: Rollou
 
 
 def test_a_restart_during_the_wait_stops_the_rollout(step: RolloutStep) -> None:
-    canary = observing(pod(agent_s=5, restarts=1), pod(agent_s=0, restarts=2))
+    canary = observing(pod(agent_s=5), pod(agent_s=0))
+    crashed = replace(NEW, crashes=(Crash("agent", "exited with 1", "2026-01-01T00:00:00Z", 5),))
     assert canary.pending(step, [OLD, NEW])
     with pytest.raises(BlockedError, match=NEW.pod):
-        canary.pending(step, [OLD, NEW])
+        canary.pending(step, [OLD, crashed])
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,7 @@ from valkeyctl.operations.apply.publication import report_failure
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.plan.rollout_model import RolloutOptions
+from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 from valkeyctl.operations.steps.rollout.execute import ClusterRollout
 from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError, RoomWatch
 
@@ -43,6 +44,7 @@ def plan_pass(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Mem
     session.spec = rollout.spec
     pods = [replace(pod, terminating=member in terminating) for member, pod in rollout.pods.items()]
     replacer = Mock(session=session, reporter=Mock(deadline=deadline), room=RoomWatch(desired), pods=pods, outdated=[])
+    replacer.crashes = CrashWatch(deadline)
     ClusterRollout(session, RolloutOptions(1), replacer, Mock()).plan_pass(rollout.spec, rollout.world.view())
 
 

@@ -18,7 +18,7 @@ from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane import deadline, wait
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.copies import Copy
-from valkeyctl.dataplane.errors import DeadlineExceededError
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile import loop as reconcile
@@ -26,7 +26,7 @@ from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import Absent, ReplicaLink, View
 from valkeyctl.kube.labels import SERVER_CONTAINER
-from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.state import Crash, PodState
 from valkeyctl.operations.inputs.props import InstanceRef
 from valkeyctl.operations.observe import volumes
 from valkeyctl.operations.plan.rollout_model import (
@@ -38,6 +38,7 @@ from valkeyctl.operations.plan.rollout_model import (
     default_parallel_shards,
 )
 from valkeyctl.operations.steps.rollout import evict
+from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 from valkeyctl.operations.steps.rollout.evict import PodReplacer
 from valkeyctl.operations.steps.rollout.execute import Rollout
 
@@ -47,6 +48,7 @@ POD_START_S = 100.0
 TICK_S = 50.0
 IN_SYNC = ReplicaLink(up=True, syncing=False, was_up=True)
 SYNCING = ReplicaLink(up=False, syncing=True, was_up=False)
+CRASH = Crash(SERVER_CONTAINER, "exited with 139", "2026-01-01T00:00:00Z", 300)
 
 
 class LargeCluster(Rollout[Spec, View, Action]):
@@ -64,6 +66,7 @@ class LargeCluster(Rollout[Spec, View, Action]):
         self.drained: set[Member] = set()
         self.crashed: set[Member] = set()
         self.unready: set[Member] = set()
+        self.crashes_after_s = float("inf")
         self.most_down = 0
         server = formed(spec_of(1, 0)).view().nodes[Member(0, 0)]
         self._servers = {m: replace(server, endpoint=endpoint(m, "10.0.0.1"), link=IN_SYNC) for m in SPEC.members}
@@ -90,7 +93,7 @@ class LargeCluster(Rollout[Spec, View, Action]):
             spec=SPEC,
             members=SPEC.members,
         )
-        self.replacer = PodReplacer(session, SILENT, Mock(deadline=self.deadline), Mock())
+        self.replacer = PodReplacer(session, SILENT, Mock(deadline=self.deadline), Mock(), CrashWatch(self.deadline))
         self.replacer.refresh()
         super().__init__(self.replacer, RolloutOptions(parallel_shards))
 
@@ -111,10 +114,12 @@ class LargeCluster(Rollout[Spec, View, Action]):
 
     def _read_pods(self, _discovery: object, members: Sequence[Member]) -> list[PodState]:
         running = {member: self._link(member) is not None for member in members}
-        return [
+        pods = [
             PodState(m, f"t-{m}", "Running", outdated=m not in self.replaced_at, server_running=up, ready=up)
             for m, up in running.items()
         ]
+        restarted = {member for member, at in self.replaced_at.items() if self.now - at >= self.crashes_after_s}
+        return [replace(pod, crashes=(CRASH,)) if pod.member in restarted else pod for pod in pods]
 
     def _find_pod(self, path: str) -> dict[str, Any] | None:
         name = path.rpartition("/")[2]
@@ -236,3 +241,12 @@ def test_batch_bypasses_only_the_budget_of_the_whole_instance(cluster: LargeClus
     cluster.budget = budget
     assert cluster.replacer.replace(BATCH)
     assert list(cluster.replaced_at) == [Member(0, 1)]
+
+
+def test_no_pod_is_replaced_once_one_of_many_new_pods_has_crashed(cluster: LargeCluster) -> None:
+    cluster.replacer.crashes.previous_revision = "previous"
+    cluster.crashes_after_s = 3 * POD_START_S
+    with pytest.raises(BlockedError, match="has crashed"):
+        cluster.run()
+    assert 1 < len(cluster.replaced_at) < len(SPEC.members)
+    assert max(cluster.replaced_at.values()) < min(cluster.replaced_at.values()) + cluster.crashes_after_s

@@ -448,7 +448,7 @@ def test_pod_is_evicted_only_if_the_rest_of_the_rollout_fits_the_quota(world: Wo
     desired = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, workload_revision=world.revision)
     discovery = world.discovery
     session = Mock(desired=desired, ref=desired.ref, api=discovery.api, discovery=discovery, members=MEMBERS)
-    replacer = PodReplacer(session, world, Mock(), Mock())
+    replacer = PodReplacer(session, world, Mock(), Mock(), Mock())
     replacer.refresh()
     status = {"hard": {"limits.memory": "1023Mi"}, "used": {"limits.memory": "512Mi"}}
     world.fake.put("/api/v1/namespaces/valkey/resourcequotas/team", {"spec": {}, "status": status})

@@ -80,7 +80,7 @@ def test_unready_pod_is_stranded_once_its_eviction_for_a_taint_is_overdue() -> N
 
 def test_pod_whose_node_has_returned_unseen_by_the_watch_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     session = MagicMock()
-    replacer = PodReplacer(session, MagicMock(), MagicMock(), MagicMock())
+    replacer = PodReplacer(session, MagicMock(), MagicMock(), MagicMock(), MagicMock())
     replacer.pods = [pod_of(PRIMARY), replace(pod_of(REPLICA), reason=NODE_LOST)]
     monkeypatch.setattr(replacer, "reread", lambda: setattr(replacer, "pods", [pod_of(PRIMARY), pod_of(REPLICA)]))
     replacer.replace_stranded(ObservedGroup(SPEC, without(formed().view(), REPLICA)))

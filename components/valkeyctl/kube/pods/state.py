@@ -77,6 +77,9 @@ STUCK_REASONS = frozenset(
 
 #: The termination reason of a container that exceeded its memory limit or its node's memory.
 OUT_OF_MEMORY = "OOMKilled"
+#: The termination reasons of a container whose exit was not observed, as after a reboot of its node. containerd
+#: reports the first, and the kubelet the second.
+_UNOBSERVED_EXITS = ("Unknown", "ContainerStatusUnknown")
 TERMINATING = "Terminating"
 #: The Pod's node has stopped reporting, so the Pod's status is stale.
 NODE_LOST = "NodeNotReady"
@@ -106,6 +109,25 @@ class VolumeChange(Enum):
 
 
 @dataclass(frozen=True)
+class Crash:
+    """The last exit of a core container in a Pod that keeps running. Times are in RFC 3339 format.
+
+    Every exit code counts, because a server that fails its liveness probe receives SIGTERM and exits with 0.
+
+    Attributes:
+        description: The exit code, the reason and the last log line, such as `exited with 137 OOMKilled`.
+        uptime_s: The seconds for which the container had run.
+        running_since: The start of the current run, or "" if the container is not running.
+    """
+
+    container: str
+    description: str
+    finished_at: str
+    uptime_s: int
+    running_since: str = ""
+
+
+@dataclass(frozen=True)
 class PodState:
     """The state of one member's Pod according to Kubernetes.
 
@@ -128,6 +150,7 @@ class PodState:
             it.
         stuck_terminating: The Pod is still terminating well after its grace period.
         recent_oom_kill: The time and restart count of a recent OOM kill, if the container is running again.
+        crashes: The last exit of each core container, unless the Pod's termination or a node reboot caused it.
         created_at: The Pod's `creationTimestamp`.
         started_at: The time since which the server or Sentinel container has been running, or "".
         orphaned: The Pod exists without its StatefulSet. See `mark_orphans`.
@@ -169,6 +192,7 @@ class PodState:
     missing_labels: tuple[str, ...] = ()
     stuck_terminating: bool = False
     recent_oom_kill: str = ""
+    crashes: tuple[Crash, ...] = ()
     created_at: str = ""
     started_at: str = ""
     orphaned: bool = False
@@ -268,6 +292,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         namespace=str(metadata.get("namespace") or ""),
         stuck_terminating=_is_stuck_terminating(pod),
         recent_oom_kill="" if reason else problem.killed,
+        crashes=tuple(_crashes(pod, [container for container in every if container not in sidecars])),
         created_at=str(metadata.get("creationTimestamp") or ""),
         started_at=next((_started_at(c) for c in containers if c.get("name") in CORE_CONTAINERS), ""),
         out_of_memory=problem.out_of_memory,
@@ -491,11 +516,18 @@ def _container_problem(container: Object) -> _PodProblem | None:
     return None
 
 
+def _last_exit(container: Object) -> Object:
+    """Return the container's latest `terminated` state, or {} if it has never exited."""
+    current: Object = container.get("state") or {}
+    previous: Object = container.get("lastState") or {}
+    return current.get("terminated") or previous.get("terminated") or {}
+
+
 def _failed_start(container: Object) -> _PodProblem | None:
     """Return the problem of a server container that is down because of damaged data, or whose start is held."""
     state = container.get("state") or {}
     held = _is_start_held(container)
-    last: Object = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
+    last = _last_exit(container)
     if container.get("name") != SERVER_CONTAINER or ("running" in state and not held):
         return None
     log_lines = str(last.get("message") or "").splitlines()
@@ -518,6 +550,19 @@ def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[_PodProblem]:
         if last.get("reason") == OUT_OF_MEMORY and age_s(finished_at) < _RECENT_OOM_S:
             restart_note = f", {restarts} restarts" if restarts > 1 else ""
             yield _PodProblem(container=container["name"], killed=f"{OUT_OF_MEMORY} at {finished_at}{restart_note}")
+
+
+def _crashes(pod: Object, containers: Iterable[Object]) -> Iterator[Crash]:
+    # The kubelet stops the containers of a Pod that is deleted or evicted, or whose node shuts down.
+    has_ended = (pod.get("status") or {}).get("phase") in ("Failed", "Succeeded")
+    if terminating(pod) or has_ended or condition_of(pod, "DisruptionTarget").get("status") == "True":
+        return
+    for container in containers:
+        last = _last_exit(container)
+        if last and last.get("reason") not in _UNOBSERVED_EXITS:
+            finished_at = str(last.get("finishedAt") or "")
+            uptime_s = max(0, round(age_s(last.get("startedAt")) - age_s(finished_at)))
+            yield Crash(container["name"], _describe_exit(last), finished_at, uptime_s, _started_at(container))
 
 
 def exit_message_of(log: str) -> str:

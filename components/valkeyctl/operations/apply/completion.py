@@ -50,6 +50,8 @@ class Completion:
             _await_ready_pod(updater, context)
         if self._active.try_new_release():
             updater.reconcile()
+        if self._active.check_new_pods():
+            updater.reconcile()
 
     def record_release(self) -> str:
         """Publish that all Pods run this release, and return the release that the instance now records (ADR 31)."""

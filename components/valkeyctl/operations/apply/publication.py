@@ -141,7 +141,15 @@ class ActiveSpec:
         if context.is_release_tried or self.release in ("", release_after_update(self.release, paused=False)):
             return False
         context.is_release_tried = True
-        return Canary(self.updater.session.discovery, context.reporter.deadline).wait(self.desired.members, context)
+        canary = Canary(self.updater.session.discovery, context.reporter.deadline, context.crashes)
+        return canary.wait(self.desired.members, context)
+
+    def check_new_pods(self) -> bool:
+        """Fail if a new Pod has crashed during the update, and wait for one that crashed before it (ADR 17).
+
+        Returns whether it had to wait, like `try_new_release`.
+        """
+        return self._context.crashes.wait(self.updater.session.discovery, self.desired.members, self._context)
 
     def close(self) -> None:
         """Close the connections, and store the current status in the context for the next `ActiveSpec`."""

@@ -73,6 +73,7 @@ class StageRunner:
         self.active.updater.wait_for_controller()
         while not self._history.has_run(Reconcile):
             pods = self._observe()
+            self._context.crashes.begin(pods.live)
             plan = plan_update(self._desired, pods.state, self._history)
             stage = plan.stages[0]
             self._announce(plan, pods.resize)
@@ -172,6 +173,8 @@ class StageRunner:
         """Replace the outdated Pods. If the rollout has temporary replicas, also wait until they can safely leave."""
         active = self._publish(overrides)
         active.updater.replace_pods()
+        if active.check_new_pods():
+            active.updater.replace_pods()
         if overrides == SpecOverrides():
             return
         # The Pods of a new release must stay Ready for a while. Wait for that now: the temporary replicas have run its

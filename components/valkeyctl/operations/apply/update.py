@@ -32,6 +32,7 @@ from valkeyctl.operations.steps.pods.agents import replace_rejected_tokens
 from valkeyctl.operations.steps.pods.code import CodeStore
 from valkeyctl.operations.steps.pods.egress import EgressWatch
 from valkeyctl.operations.steps.progress import ProgressReporter
+from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 from valkeyctl.operations.steps.updater import Topology, UpdateContext
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
 
@@ -117,6 +118,7 @@ def _lock_instance(
             reporter=ProgressReporter(api, ref, engine, recorder, deadline),
             cleanup=cleanup,
             egress=cleanup.enter_context(EgressWatch(discovery, desired.members, formed=formed_before)),
+            crashes=CrashWatch(deadline, desired.previous_revision),
         )
 
 

@@ -31,6 +31,7 @@ from valkeyctl.operations.steps.pods.egress import EgressWatch
 from valkeyctl.operations.steps.pods.watch import PodWatch
 from valkeyctl.operations.steps.pods.zones import set_server_zones
 from valkeyctl.operations.steps.progress import Health, ProgressReporter, PulumiOperation
+from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 from valkeyctl.operations.steps.rollout.evict import PodReplacer
 
 
@@ -175,6 +176,7 @@ class UpdateContext(PulumiOperation):
     reporter: ProgressReporter
     cleanup: ExitStack
     egress: EgressWatch
+    crashes: CrashWatch
     is_release_tried: bool = False
 
     def check_interrupted(self) -> None:
@@ -216,7 +218,7 @@ class Updater(Operation, ABC, Generic[DesiredT, SpecT]):
         self._context = context
         self._reporter = context.reporter
         self._desired: DesiredT = session.desired
-        self._pods = PodReplacer(self.session, self, context.reporter, self.watch.start_deadline)
+        self._pods = PodReplacer(self.session, self, context.reporter, self.watch.start_deadline, context.crashes)
 
     def wait_for_controller(self) -> None:
         """Wait until the workloads' controller has observed the latest templates, which shows the outdated Pods."""

@@ -7,11 +7,11 @@ or two to restart it. By then, a rollout would have replaced every copy of the d
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
-from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
+from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import SLOW_POLL_S, Poll
@@ -21,6 +21,7 @@ from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.operations.inputs.session import ClusterSession
 from valkeyctl.operations.plan.rollout_model import Replace, RolloutStep, SwitchPrimaries
+from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 
 #: Seconds for the container to stop after its last liveness probe, and for the kubelet to report that.
 _MARGIN_S = 10
@@ -36,12 +37,12 @@ class Canary:
 
     discovery: PodDiscovery[Any]
     deadline: Deadline
-    _first_restart_counts: dict[tuple[str, str], int] = field(default_factory=dict[tuple[str, str], int])
+    crashes: CrashWatch
 
     def pending(self, step: RolloutStep, pods: Sequence[PodState]) -> str:
         """Return what to wait for before `step`, or "" if it may proceed. Read-only.
 
-        Raises BlockedError if a container with the new code restarts during the wait, or KubeError.
+        Raises BlockedError if a container with the new code has crashed during the update, or KubeError.
         """
         updated = {pod.code for pod in pods if pod.uid and not pod.outdated}
         changes_code = any(pod.outdated and pod.code not in updated for pod in pods)
@@ -72,25 +73,9 @@ class Canary:
         required_s = _required_s(canary)
         if stable_s >= required_s:
             return ""
-        for pod in candidates:
-            self._refuse_restarts(pod)
+        self.crashes.check(pod for pod in pods if not pod.outdated)
         self.deadline.record(name, Milestone.STAYED_READY, int(stable_s))
         return f"waiting for Pod {name} to stay Ready for {required_s} s with the new code"
-
-    def _refuse_restarts(self, pod: Object) -> None:
-        metadata = pod["metadata"]
-        name = metadata["name"]
-        kubectl = f"kubectl -n {self.discovery.namespace}"
-        for status in _core(pod["status"], "initContainerStatuses", "containerStatuses"):
-            container = status["name"]
-            count = status["restartCount"]
-            if count > self._first_restart_counts.setdefault((metadata["uid"], container), count):
-                raise BlockedError(
-                    f"the rollout stopped at Pod {name}, which has the new code",
-                    cause=f"its container {container} restarted",
-                    remedy=f"Find the cause with `{kubectl} describe pod {name}` and `{kubectl} logs {name} -c "
-                    f"{container} --previous`. {_REVERT}",
-                )
 
 
 def migration_waits_for_code(session: ClusterSession, pods: Sequence[PodState]) -> bool:

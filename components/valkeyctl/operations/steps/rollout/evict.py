@@ -30,6 +30,7 @@ from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.pods.repair import label_temporary_pods
 from valkeyctl.operations.steps.pods.watch import PodStartDeadline, has_failing_sidecar
 from valkeyctl.operations.steps.progress import TIMEOUT_REMEDY, ProgressReporter
+from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 from valkeyctl.operations.steps.rollout.temporary_replicas import RoomWatch
 from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 
@@ -170,6 +171,7 @@ class PodReplacer:
     operation: Operation
     reporter: ProgressReporter
     start_deadline: PodStartDeadline
+    crashes: CrashWatch
     pods: Sequence[PodState] = ()
     _refreshed_at: float = field(default=float("-inf"))
     _config_changed_at: str = ""

@@ -70,11 +70,14 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         self._options = options
         self._extra = replacer.session.desired.extra_members
         self._sidecars = SidecarWatch()
-        self._canary = Canary(replacer.discovery, replacer.reporter.deadline)
+        self._canary = Canary(replacer.discovery, replacer.reporter.deadline, replacer.crashes)
 
     def plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
         """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
         self._replacer.poll(members_missing=bool(view.missing))
+        # Pods that keep crashing may never be healthy all at once. `PodStartDeadline` reports one that cannot start.
+        crashes = self._replacer.crashes
+        crashes.check(pod for pod in crashes.new_pods(self._replacer.pods) if pod.ready)
         if any(map(may_be_stranded, self._replacer.pods)):
             self._replacer.replace_stranded(self._observed(spec, view))
         if self._extra and (failing := self._replacer.reporter.deadline.failing_syncs):
@@ -123,6 +126,9 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         if disrupts and (reason := self._sidecars.pending(replacer.pods)):
             replacer.operation.progress(reason)
             return Await(reason)
+        if disrupts and (reason := replacer.crashes.pending(replacer.pods)):
+            replacer.operation.progress(reason)
+            return Await(reason, SLOW_POLL_S)
         if disrupts and (reason := self._canary.pending(step, replacer.pods)):
             replacer.operation.progress(reason)
             return Await(reason, SLOW_POLL_S)

@@ -7,7 +7,7 @@ the new password. Otherwise it would consider them down and fail over a healthy 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 
@@ -38,6 +38,7 @@ from valkeyctl.operations.plan.rollout import describe_image_drift
 from valkeyctl.operations.plan.rollout_model import Await, Finished, Replace, awaits_lower_pod, rollout_pods
 from valkeyctl.operations.plan.sentinels import (
     Monitored,
+    SentinelStep,
     plan_sentinel_rollout,
     unhealthy_names,
 )
@@ -53,6 +54,7 @@ from valkeyctl.operations.steps.pods.repair import restore_selector_labels
 from valkeyctl.operations.steps.pods.watch import PodStartDeadline, SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.steps.progress import TIMEOUT_REMEDY, PulumiOperation
 from valkeyctl.operations.steps.rollout.canary import Canary
+from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 from valkeyctl.operations.steps.rollout.evict import Evictor, StrandedPodRemover, describe_replacement, is_refused_by
 from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 
@@ -202,20 +204,20 @@ def _describe_order(members: Iterable[Member], *, ascending: bool = False) -> st
     return ", then ".join(map(str, sorted(members, reverse=not ascending)))
 
 
-def roll_out_sentinels(inputs: SentinelInputs, engine: Engine) -> None:
+def roll_out_sentinels(inputs: SentinelInputs, engine: Engine, *, previous_revision: str = "") -> None:
     """Replace Sentinel Pods until all are reachable and up to date. Idempotent and resumable.
 
-    Does nothing if the set is paused. Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError,
-    SecretMissingError or another KubeError.
+    `previous_revision` is the `workload_revision` of the last successful update. Does nothing if the set is paused.
+    Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError, SecretMissingError or another KubeError.
     """
     if inputs.paused:
         return
     api = kube_client(inputs, retry_s=API_RETRY_S)
     with closing(WatchedSentinels(api, inputs.namespace, inputs.set_name, inputs.port)) as watched:
-        _roll_out(_sentinel_set(inputs, watched, PulumiOperation(engine)), engine)
+        _roll_out(_sentinel_set(inputs, watched, PulumiOperation(engine)), engine, previous_revision)
 
 
-def _roll_out(sentinels: SentinelSet, engine: Engine) -> None:
+def _roll_out(sentinels: SentinelSet, engine: Engine, previous_revision: str) -> None:
     discovery = sentinels.discovery
     # After an unfinished pause, Pulumi does not write a StatefulSet whose inputs equal those in its state.
     if (workload := discovery.workload()) is not None and not replicas_of(workload):
@@ -225,7 +227,10 @@ def _roll_out(sentinels: SentinelSet, engine: Engine) -> None:
         engine.info(step.message)
     evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name, engine)
     with sentinels.connect() as connections:
-        _SentinelRollout(sentinels, connections, evictor, engine, Deadline.after(sentinels.timeout_s)).run()
+        deadline = Deadline.after(sentinels.timeout_s)
+        _SentinelRollout(
+            sentinels, connections, evictor, engine, deadline, CrashWatch(deadline, previous_revision)
+        ).run()
     CodeStore(discovery.api, discovery.namespace, discovery.set_name, [sentinels.ref.owner]).delete_unused(engine)
 
 
@@ -238,13 +243,14 @@ class _SentinelRollout:
     evictor: Evictor
     engine: Engine
     deadline: Deadline
+    crashes: CrashWatch
     _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
     _sidecars: SidecarWatch = field(default_factory=SidecarWatch)
     _unhealthy_since: dict[str, float] = field(default_factory=dict[str, float])
     _ignored_names: frozenset[str] = frozenset()
 
     def run(self) -> None:
-        canary = Canary(self.sentinels.discovery, self.deadline)
+        canary = Canary(self.sentinels.discovery, self.deadline, self.crashes)
         dns = DnsExpiry(self.deadline)
         stranded = StrandedPodRemover(self.sentinels.discovery.api, self.engine)
         is_due = True
@@ -265,7 +271,7 @@ class _SentinelRollout:
             workload = self.sentinels.discovery.workload()
             if workload is None or not is_observed(workload):
                 self._report_wait("waiting for the StatefulSet controller to observe the update", pods)
-            elif reason := self._sidecars.pending([pod for pod in pods if pod.member in reports]):
+            elif reason := self._pending_new_pods(step, pods, reports):
                 self._report_wait(reason, pods)
             elif isinstance(step, Finished):
                 return
@@ -288,6 +294,14 @@ class _SentinelRollout:
                 return watched, False
         self.sentinels.discovery.expire()
         return self.sentinels.pods(), True
+
+    def _pending_new_pods(self, step: SentinelStep, pods: Sequence[PodState], responding: Collection[Member]) -> str:
+        """Return what to wait for in the new Pods before `step`, or "". Raises BlockedError if one has failed."""
+        self.crashes.begin(pods)
+        if reason := self._sidecars.pending([pod for pod in pods if pod.member in responding]):
+            return reason
+        stops_sentinel = isinstance(step, Replace) and not step.not_running
+        return self.crashes.pending(pods) if stops_sentinel or isinstance(step, Finished) else ""
 
     def _record_starts(self, pods: Sequence[PodState], reports: Mapping[Member, Monitored]) -> None:
         """Count each responding Sentinel as progress. Raises BlockedError if another one's Pod cannot start."""

@@ -1,0 +1,98 @@
+"""A template whose servers or Sentinels start and synchronize, and exit a while later. The steps run in order."""
+
+from typing import Any
+
+import pytest
+
+from tests.e2e.changes.steps import deploy
+from tests.e2e.harness import replication
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
+from tests.e2e.harness.kube import Object, eventually
+from tests.e2e.harness.program import Result
+from tests.e2e.harness.replication import FAILOVER, REPLICA
+from tests.e2e.harness.sandbox import Sandbox, small
+from tests.e2e.journeys.steps import assert_refused
+
+pytestmark = pytest.mark.xdist_group(__name__)
+
+SPECS = {
+    "sessions": small(replicas=2),
+    "cache": replication.small(REPLICA, replicas=1),
+    "orders": replication.small(FAILOVER, replicas=1),
+}
+#: The prefixes of the Pods that get the broken template.
+ROLLOUTS = ("sessions-s", "cache-s", "orders-sentinel-")
+
+
+def exits_after(container: str, seconds: int) -> list[Object]:
+    hook = {"exec": {"command": ["sh", "-c", f"(sleep {seconds}; kill 1) >/dev/null 2>&1 &"]}}
+    return [{"name": container, "lifecycle": {"postStart": hook}}]
+
+
+def pods(sandbox: Sandbox, prefix: str) -> list[Object]:
+    found = sandbox.kube.items("pods", sandbox.namespace, "app.kubernetes.io/name in (valkey,valkey-sentinel)")
+    return [pod for pod in found if pod["metadata"]["name"].startswith(prefix)]
+
+
+def is_broken(pod: Object) -> bool:
+    return "postStart" in pod["spec"]["containers"][0].get("lifecycle", {})
+
+
+def has_restarted(pod: Object) -> bool:
+    return any(status["restartCount"] for status in pod["status"].get("containerStatuses", ()))
+
+
+def old_uids(found: list[Object]) -> set[str]:
+    return {
+        pod["metadata"]["uid"] for pod in found if not is_broken(pod) and "deletionTimestamp" not in pod["metadata"]
+    }
+
+
+def assert_names_each_exit(result: Result) -> None:
+    assert_refused(result, *ROLLOUTS, "exited with")
+    assert "Ready:" not in result.output
+
+
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox) -> Deployment[Any]:
+    return deploy(module_sandbox, SPECS)
+
+
+def test_no_old_pod_is_replaced_after_the_first_crash(deployment: Deployment[Any], module_sandbox: Sandbox) -> None:
+    stack = deployment.stack
+    stack.merge("sessions", containers=exits_after("server", 40))
+    # These rollouts are shorter.
+    stack.merge("cache", containers=exits_after("server", 15))
+    stack.merge("orders", sentinel=replication.sentinel_section(containers=exits_after("sentinel", 20)))
+    old_at_crash: dict[str, set[str]] = {}
+
+    def all_have_crashed() -> bool:
+        for prefix in set(ROLLOUTS) - old_at_crash.keys():
+            found = pods(module_sandbox, prefix)
+            if any(is_broken(pod) and has_restarted(pod) for pod in found):
+                old_at_crash[prefix] = old_uids(found)
+        return len(old_at_crash) == len(ROLLOUTS)
+
+    running = stack.start("up", "--yes", "--skip-preview", "--continue-on-error")
+    eventually("a new Pod of each rollout has crashed", all_have_crashed, timeout_s=ROLLOUT_TIMEOUT_S, pause_s=1)
+    failed = stack.finish(running, expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
+    assert_names_each_exit(failed)
+    assert_refused(failed, "the new Pod sessions-s", "its container server exited", "its container sentinel exited")
+    assert old_at_crash["sessions-s"]
+    assert {prefix: old_uids(pods(module_sandbox, prefix)) for prefix in ROLLOUTS} == old_at_crash
+
+
+def test_another_update_does_not_continue(deployment: Deployment[Any], module_sandbox: Sandbox) -> None:
+    before = old_uids(pods(module_sandbox, ""))
+    assert_names_each_exit(deployment.stack.up("--continue-on-error", expect=-1, timeout_s=ROLLOUT_TIMEOUT_S))
+    assert old_uids(pods(module_sandbox, "")) == before
+
+
+def test_revert_replaces_only_the_new_pods(deployment: Deployment[Any], module_sandbox: Sandbox) -> None:
+    before = old_uids(pods(module_sandbox, ""))
+    deployment.stack.configure(SPECS)
+    deployment.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    reverted = pods(module_sandbox, "")
+    assert not any(map(is_broken, reverted))
+    assert before <= old_uids(reverted)
+    deployment.assert_nothing_lost()
