@@ -14,8 +14,8 @@ from tests.agent.pods import PASSWORD, Pods, eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.writer import Writer
 from tests.core import core_on_newest, each_version
-from tests.dataplane.cluster_helpers import spec_of
-from tests.dataplane.servers import PORT
+from tests.dataplane.cluster_helpers import commands_counted, spec_of
+from tests.dataplane.servers import NEWEST, PORT
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.shutdown.redirects import AGE_RESOLUTION_S
@@ -56,6 +56,18 @@ def test_prestop_switchover_loses_no_writes(version: str) -> None:
         assert cluster.is_primary(pods, REPLICA)
         assert writer.lost(REPLICA) == []
         assert writer.gap_s < TIMEOUT_S, pods.logs()
+
+
+def test_hook_corrects_the_shard_ids_in_a_shard_with_two_replicas() -> None:
+    """`tests/dataplane/test_shard_ids.py` shows that the pings avoid a hang."""
+    spec = spec_of(1, 2, node_timeout_ms=SPEC.node_timeout_ms, formed=True)
+    with Pods(spec, NEWEST) as pods:
+        cluster.form(pods)
+        before = commands_counted(pods)
+        assert "switchover complete" in run_prestop_hook(pods.pods[PRIMARY], timeout_s=int(TIMEOUT_S))
+        (promoted,) = (member for member in spec.members if cluster.is_primary(pods, member))
+        assert commands_counted(pods)[promoted]["config|set"] >= before[promoted]["config|set"] + 2
+        assert pods.execute(promoted, "CONFIG", "GET", "cluster-ping-interval") == ["cluster-ping-interval", "0"]
 
 
 @each_version

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet, eventually
-from valkeyctl.dataplane.cluster import reconcile
-from valkeyctl.dataplane.cluster.apply import apply_all
+from valkeyctl.dataplane.cluster import reconcile, switchover
 from valkeyctl.dataplane.cluster.rollout import plan_roles
-from valkeyctl.dataplane.cluster.steps import Action, ClusterSwitchover
-from valkeyctl.dataplane.connection.pool import ConnectionPool
-from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.model import Member
 
 SPEC = cluster_helpers.spec_of(1, 3, node_timeout_ms=None, formed=True)
 PRIMARY, TARGET, THIRD, NEW = SPEC.members
@@ -66,12 +63,7 @@ class SwitchoverDueError(Exception):
 def prepare_switchover(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     """Reconcile toward a switchover to `TARGET`, and stop before `CLUSTER FAILOVER`."""
 
-    def apply(pool: ConnectionPool, steps: Sequence[Action], endpoints: Mapping[Member, Endpoint]) -> object:
-        if any(isinstance(step, ClusterSwitchover) for step in steps):
-            raise SwitchoverDueError
-        return apply_all(pool, steps, endpoints)
-
-    monkeypatch.setattr(reconcile, "apply_all", apply)
+    monkeypatch.setattr(switchover, "start_election", Mock(side_effect=SwitchoverDueError))
     spec = replace(SPEC, primaries={0: TARGET.ordinal})
     with pytest.raises(SwitchoverDueError):
         reconcile.reconcile_cluster(

@@ -155,6 +155,7 @@ class NodeView(ObservedServer):
         importing: The ID of the source node, by open slot.
         open_slot_keys: The number of keys that it holds in each slot that is open on any node.
         node_timeout_ms: The live `cluster-node-timeout`, or None if it was not queried.
+        pings_constantly: It still has the short `cluster-ping-interval` of an interrupted announcement.
         jobs: The running and finished atomic slot migrations. Empty before Valkey 9.0.
         other_databases: It holds keys outside database 0, which `cluster-databases` allows since Valkey 9.0.
         dataset_bytes: The approximate memory of the keys and values, or 0 if unknown.
@@ -180,6 +181,7 @@ class NodeView(ObservedServer):
     importing: Mapping[int, str] = field(default_factory=dict[int, str])
     open_slot_keys: Mapping[int, int] = field(default_factory=dict[int, int])
     node_timeout_ms: int | None = None
+    pings_constantly: bool = False
     jobs: tuple[Job, ...] = ()
     other_databases: bool = False
     dataset_bytes: int = 0

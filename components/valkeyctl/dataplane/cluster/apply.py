@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster import parse, steps
+from valkeyctl.dataplane.cluster import parse, pings, steps
 from valkeyctl.dataplane.cluster.slots.migrate import Move, apply_migrations
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.cluster.switchover import start_election, switch_over
-from valkeyctl.dataplane.connection.client import Client, Command
+from valkeyctl.dataplane.connection.client import Client, Command, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool, PooledServer
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.replication.clients import close_clients
@@ -55,6 +56,11 @@ def apply_all(
     return {**failed, **apply_migrations(pool, moves, endpoints)} if moves else failed
 
 
+def ping_from_all(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]) -> None:
+    """Make each node ping all of its peers, in parallel. Idempotent. Ignores the nodes that fail."""
+    pool.each(endpoints, lambda session: pings.ping_peers(_SessionServer(session)))
+
+
 def _elect(
     step: steps.ForceFailover | steps.ClusterSwitchover, pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]
 ) -> None:
@@ -86,7 +92,29 @@ def _apply_on_member(
     emptied = next((s for s in actions if isinstance(s, steps.Detach | steps.Leave) and s not in failed), None)
     if emptied is not None:
         failed.update(_flush_persisted_keys(session, emptied))
+    failed.update(_announce(session, [step for step in actions if isinstance(step, steps.Announce)]))
     return failed
+
+
+def _announce(session: Client, announcements: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
+    """Apply all announcements of one member with one round of pings, and return those that failed."""
+    if not announcements:
+        return {}
+    try:
+        pings.ping_peers(_SessionServer(session))
+    except errors.ValkeyctlError as error:
+        return dict.fromkeys(announcements, error)
+    return {}
+
+
+@dataclass(frozen=True)
+class _SessionServer:
+    """The `Server` of a connection that the pool has already handed out."""
+
+    session: Client
+
+    def call(self, *commands: Command) -> list[object]:
+        return [*raise_errors(self.session.execute(commands))]
 
 
 def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Command]:  # noqa: C901, PLR0911, PLR0912
@@ -98,9 +126,12 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
             return [assign, ("CLUSTER", "BUMPEPOCH")] if raise_epoch else [assign]
         case steps.DropSlots(slots=slots):
             return [("CLUSTER", "DELSLOTSRANGE", *slots.bounds)]
-        # A MEET to a node that already knows the sender acts as a ping: it carries the sender's slots.
-        case steps.Meet(to=to) | steps.Announce(to=to):
+        case steps.Meet(to=to):
             return [("CLUSTER", "MEET", endpoints[to].address, endpoints[to].port, endpoints[to].bus_port)]
+        case steps.Announce():
+            return []  # The pings take several round trips, which `_announce` makes.
+        case steps.RestorePingInterval():
+            return [pings.RESTORE_INTERVAL]
         case steps.ClusterReplicate(primary_id=primary_id):
             return [("CLUSTER", "REPLICATE", primary_id)]
         case steps.Detach():
@@ -124,7 +155,7 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
 
 
 def _involved_members(step: Action) -> tuple[Member, ...]:
-    if isinstance(step, steps.Meet | steps.Announce | steps.MigrateSlots | steps.MigrateKeys):
+    if isinstance(step, steps.Meet | steps.MigrateSlots | steps.MigrateKeys):
         return (step.member, step.to)
     return (step.member, step.primary) if isinstance(step, steps.ClusterSwitchover) else (step.member,)
 

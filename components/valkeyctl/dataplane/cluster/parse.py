@@ -32,9 +32,10 @@ from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Peer, Role
 
 CLUSTER_NODES: Command = ("CLUSTER", "NODES")
+CLUSTER_INFO: Command = ("CLUSTER", "INFO")
 OBSERVATION: tuple[Command, ...] = (
     CLUSTER_NODES,
-    ("CLUSTER", "INFO"),
+    CLUSTER_INFO,
     ("INFO", "server", "replication", "persistence", "keyspace"),
 )
 #: `OBSERVATION` plus memory usage and redirections, for planning. The agents' frequent polls leave those out.
@@ -47,7 +48,10 @@ DATASET: Command = ("INFO", "memory", "keyspace")
 REQUEST_ACK: Command = ("REPLCONF", "GETACK", "*")
 SERVER_STATE: Command = ("INFO", "server", "persistence")
 ROLE: Command = ("INFO", "replication")
-SETTINGS: Command = ("CONFIG", "GET", "cluster-node-timeout", "cluster-announce-*")
+#: A hidden directive: `CONFIG GET` returns it only by its exact name.
+PING_INTERVAL = "cluster-ping-interval"
+SHORTEST_PING_INTERVAL_MS = 1
+SETTINGS: Command = ("CONFIG", "GET", "cluster-node-timeout", PING_INTERVAL, "cluster-announce-*")
 _FINAL_JOB_STATES = {
     "success": JobState.DONE,
     "failed": JobState.FAILED,
@@ -72,6 +76,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
     databases = keys_by_database(info)
     announcement = parse_config_get(cast("list[object]", settings)) if isinstance(settings, list) else {}
     node_timeout = announcement.pop("cluster-node-timeout", None)
+    ping_interval_ms = int(announcement.pop(PING_INTERVAL, "0"))
     return NodeView(
         endpoint=endpoint,
         node_id=myself.node_id,
@@ -90,6 +95,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
         migrating=nodes.migrating,
         importing=nodes.importing,
         node_timeout_ms=None if node_timeout is None else int(node_timeout),
+        pings_constantly=ping_interval_ms == SHORTEST_PING_INTERVAL_MS,
         other_databases=any(name != "db0" and keys for name, keys in databases.items()),
         dataset_bytes=int(info.get("used_memory_dataset", "0")),
         disk_problem=disk_problem(info),
@@ -217,6 +223,12 @@ def node_table(text: str) -> NodeTable:
     if myself is None:
         raise ValueError("CLUSTER NODES has no `myself` entry")
     return NodeTable(myself, peers, migrating, importing)
+
+
+def peers_owing_reply(text: str) -> set[str]:
+    """Return the IDs in `CLUSTER NODES` to which the server has sent a ping that has had no reply yet."""
+    rows = (line.split(" ", 5) for line in text.splitlines())
+    return {node_id for node_id, _, _, _, ping_sent, _ in rows if ping_sent != "0"}
 
 
 _TLS_PORT = "tls-port="

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.cluster.slots.assign import assign_slots, reset_banned_
 from valkeyctl.dataplane.cluster.slots.migration_order import migrate_slots
 from valkeyctl.dataplane.cluster.slots.open_slots import close_open_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.cluster.steps import Action, SetClientAddress, SetNodeTimeout
+from valkeyctl.dataplane.cluster.steps import Action, RestorePingInterval, SetClientAddress, SetNodeTimeout
 from valkeyctl.dataplane.model import (
     CLIENT_PORT_DIRECTIVE,
     HOSTNAME_DIRECTIVE,
@@ -75,6 +75,13 @@ def adjust_node_timeout(state: ClusterState, builder: PlanBuilder[Action], *, se
             builder.add(SetNodeTimeout(node.member, wanted))
 
 
+def restore_ping_intervals(state: ClusterState, builder: PlanBuilder[Action]) -> None:
+    """Plan the default ping interval for each node on which an interrupted announcement has left the short one."""
+    for node in state.nodes.values():
+        if node.pings_constantly:
+            builder.add(RestorePingInterval(node.member))
+
+
 def announce_to_clients(state: ClusterState, builder: PlanBuilder[Action]) -> None:
     """Plan for each desired member to announce its external address, or else its Pod's, and wait for the gossip."""
     desired = frozenset(state.spec.members)
@@ -131,6 +138,7 @@ def plan(spec: Spec, view: View) -> ClusterPlan:
     remove_drained_members(state, shards, builder)
     agreed = announce_slots(state, shards, builder)
     await_service(state, builder)
+    restore_ping_intervals(state, builder)
     adjust_node_timeout(state, builder, settled=agreed and all(shard.primary is not None for shard in shards))
     plan_switchovers(state, shards, builder)
     return builder.plan()

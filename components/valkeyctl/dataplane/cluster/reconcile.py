@@ -6,11 +6,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.apply import apply_all
+from valkeyctl.dataplane.cluster.apply import apply_all, ping_from_all
 from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, ClusterPlan, plan
 from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, ClientTracker
-from valkeyctl.dataplane.cluster.shard_ids import CandidateAnnouncer
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.slots.large_keys import LargeKeyCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
@@ -73,13 +72,15 @@ def reconcile_cluster(
         large_keys = LargeKeyCheck(spec, pool)
         work = _ClusterReconciler(spec, pool, members, new_nodes, clients, large_keys, planner, deadline)
         try:
-            return run(work, deadline_s=deadline_s, deadline=deadline, operation=operation)
+            view = run(work, deadline_s=deadline_s, deadline=deadline, operation=operation)
         except errors.BlockedError as e:
             if not large_keys.refused:
                 raise
             raise errors.MigrationRefusedError(
                 e.what, where=e.where, cause=e.cause, remedy=e.remedy, view=e.view
             ) from e
+        work.bind_new_links(view)
+        return view
 
 
 @dataclass
@@ -94,7 +95,7 @@ class _ClusterReconciler(Reconciler[View, Action]):
     large_keys: LargeKeyCheck
     planner: Callable[[Spec, View], ClusterPlan]
     deadline: Deadline | None
-    _announcer: CandidateAnnouncer = field(default_factory=CandidateAnnouncer)
+    _has_sent_meet: bool = False
     _migration: MigrationProgress = field(default_factory=MigrationProgress)
     _started_migrations: set[MigrateSlots] = field(default_factory=set[MigrateSlots])
     _known_failed_jobs: set[str] | None = None
@@ -113,16 +114,26 @@ class _ClusterReconciler(Reconciler[View, Action]):
         return view
 
     def plan(self, view: View) -> ClusterPlan:
-        planned = self.large_keys.filter_plan(view, self.planner(self.spec, view))
-        return self._announcer.filter_plan(view, planned)
+        return self.large_keys.filter_plan(view, self.planner(self.spec, view))
 
     def apply(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
         if any(isinstance(step, MigrateSlots | MigrateKeys) for step in todo):
             self._migration.begin()
         self._started_migrations |= {step for step in todo if isinstance(step, MigrateSlots)}
+        if any(isinstance(step, Meet) for step in todo):
+            self._has_sent_meet = True
         failed = apply_all(self.pool, todo, self.members.endpoints)
         self.large_keys.forget(failed)
         return failed
+
+    def bind_new_links(self, view: View) -> None:
+        """Send a ping over every cluster bus link if nodes have joined, now that all nodes know each other.
+
+        A node that accepts a link from a peer that it does not know yet binds it to that peer only at the next ping. If
+        a Pub/Sub message comes first, the node closes the link, and the messages are lost until it is back (ADR 17).
+        """
+        if self._has_sent_meet:
+            ping_from_all(self.pool, {member: node.endpoint for member, node in view.nodes.items()})
 
     def summarize(self, view: View) -> str:
         return f"{len(view.nodes)} of {pluralize(len(view.outcomes), 'member')} reachable"

@@ -56,11 +56,11 @@ class Meet(BaseStep):
 
 @dataclass(frozen=True)
 class Announce(BaseStep):
-    """`CLUSTER MEET` with a peer that already knows the member, which sends it the member's role and slots at once."""
+    """A cluster bus ping, which sends the member's role and slots to a peer at once. All other peers get one too."""
 
     to: Member
     retry_after_s: ClassVar[float] = 1.0
-    template: ClassVar[str] = "announce its role and slots to {to} (CLUSTER MEET)"
+    template: ClassVar[str] = "announce its role and slots to {to} (CONFIG SET cluster-ping-interval)"
 
 
 @dataclass(frozen=True)
@@ -251,6 +251,13 @@ class SetNodeTimeout(BaseStep):
 
 
 @dataclass(frozen=True)
+class RestorePingInterval(BaseStep):
+    """`CONFIG SET cluster-ping-interval`, which restores the default after an interrupted `Announce`."""
+
+    template: ClassVar[str] = "restore the ping interval (CONFIG SET cluster-ping-interval)"
+
+
+@dataclass(frozen=True)
 class SetClientAddress(BaseStep):
     """`CONFIG SET cluster-announce-*`, which changes the address that clients get in redirections and slot maps."""
 
@@ -277,6 +284,7 @@ Action = (
     | ResetNode
     | LeaveForeignCluster
     | SetNodeTimeout
+    | RestorePingInterval
     | SetClientAddress
 )
 _MAX_LINES_PER_TYPE = 4

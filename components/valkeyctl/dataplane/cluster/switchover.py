@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import cast
 
 from valkeyctl.dataplane.cluster.parse import ROLE, is_primary
+from valkeyctl.dataplane.cluster.pings import correct_shard_ids
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple, parse_client_list, parse_info
 from valkeyctl.dataplane.replication.clients import Server
@@ -24,6 +25,8 @@ _POLL_INTERVAL_S = 0.01
 
 def switch_over(primary: Server, version: str, replica: Server) -> None:
     """Promote `replica` in place of `primary`, which runs Valkey `version`. Raises as `start_election`."""
+    with suppress(ReplyError):  # A rejected `CONFIG SET` must not prevent the switchover.
+        correct_shard_ids(replica)
     if (minor_version_tuple(version) or (9, 0)) < (9, 0):
         with suppress(ValkeyctlError):
             _close_blocked_clients(primary)
@@ -46,10 +49,10 @@ def start_election(replica: Server, *options: str) -> None:
 
     Does not report the result; the caller must observe again. Does nothing to a primary. Raises as `Server.call`.
 
-    A replica requests votes only once. The request is lost if a cluster bus link is being replaced, which happens after
-    every CLUSTER MEET: a node closes its old link when a peer connects again. The replica then waits until the failover
-    times out, and the primary pauses writes for that long (measured: 5 s, in one of 100 switchovers). Repeating the
-    command starts a new election with a higher epoch (measured: 0.2 s).
+    A replica requests votes only once. The request is lost if a cluster bus link is being replaced, as after a
+    CLUSTER MEET: a node closes its old link when a peer connects again. The replica then waits until the failover times
+    out, and the primary pauses writes for that long (measured: 5 s, in one of 100 switchovers). Repeating the command
+    starts a new election with a higher epoch (measured: 0.2 s).
     """
     for pause_s in (*ELECTION_RETRY_DELAYS_S, 0.0):
         try:

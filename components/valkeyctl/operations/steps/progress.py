@@ -57,6 +57,7 @@ _PHASE_OF_STEP: Mapping[type[BaseStep] | None, UpdatePhase | None] = {
     cluster.Forget: UpdatePhase.REMOVE_NODES,
     cluster.SetEpoch: None,
     cluster.SetNodeTimeout: None,
+    cluster.RestorePingInterval: None,
     cluster.SetClientAddress: None,
     cluster.Announce: None,
     cluster.DropSlots: None,

@@ -192,6 +192,7 @@ class SlowCluster:
         monkeypatch.setattr(cluster_reconcile, "observe_over", lambda *_: world.view())
         monkeypatch.setattr(cluster_reconcile, "apply_all", self.apply)
         monkeypatch.setattr(cluster_reconcile, "measure_slots", lambda *_: None)
+        monkeypatch.setattr(cluster_reconcile, "ping_from_all", lambda *_: None)
 
     def endpoints(self) -> dict[Member, Endpoint]:
         return dict(self.world.view().endpoints)

@@ -255,7 +255,7 @@ class World:
             case steps.ResetNode() | steps.LeaveForeignCluster():
                 _ensure(not node.slots and not node.data, "only an empty node may be reset")
                 self.recreate(node.member, node.version)
-            case steps.SetNodeTimeout():
+            case steps.SetNodeTimeout() | steps.RestorePingInterval():
                 raise Unsafe(f"unexpected step: {step.describe()}")
 
     def _assign(self, node: Node, slots: SlotSet, *, raise_epoch: bool) -> None:
