@@ -79,6 +79,8 @@ VALKEY_FLOODS = {
     "malformed": Flood(200, GARBAGE),
     "numerous": Flood(9000, b""),
 }
+#: Without `maxmemory-clients`, these commands would take more than the default memory limit of a Sentinel.
+SENTINEL_FLOODS = VALKEY_FLOODS | {"unfinished commands": Flood(1600, UNFINISHED_COMMAND)}
 #: Valkey does not count the memory of TLS. These floods stay below the numbers that `docs/security.md` gives.
 VALKEY_TLS_FLOODS = {
     "unfinished commands": Flood(800, UNFINISHED_COMMAND, tls=True),

@@ -61,6 +61,10 @@ class SentinelResources(Resources):
     min_memory: ClassVar[str] = "16Mi"
 
 
+#: The limit leaves room for 1,500 clients that arrive at once from a drained Sentinel (ADR 16).
+DEFAULT_RESOURCES = SentinelResources(requests=Amounts(cpu="20m", memory="32Mi"), limits=Amounts(memory="256Mi"))
+
+
 class SentinelSettings(PodSettings):
     """Spec keys that configure the Pods of a set of Sentinels."""
 
@@ -75,10 +79,11 @@ class SentinelSettings(PodSettings):
         examples=["registry.example.com/valkey/valkey:9.1.5"],
     )
     resources: SentinelResources = Field(
-        default=SentinelResources(requests=Amounts(cpu="20m", memory="32Mi"), limits=Amounts(memory="64Mi")),
-        description="CPU and memory of each Sentinel, and separately of its name resolution sidecar. A value "
-        "replaces the whole default.",
-        examples=[{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}],
+        default=DEFAULT_RESOURCES,
+        description="CPU and memory of each Sentinel. About 7 clients per MiB of the memory limit can connect at "
+        "once. A value replaces the whole default, and also applies to the name resolution sidecar, whose limit is "
+        "otherwise 64Mi.",
+        examples=[{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "512Mi"}}],
     )
     persistence: Plain[Persistence | None] = Field(
         default=None,

@@ -25,7 +25,8 @@ from valkeyctl.kube.labels import (
 )
 
 from ..args.access import Access
-from ..args.sentinel import Sentinel, SentinelArgs
+from ..args.resources import Amounts
+from ..args.sentinel import DEFAULT_RESOURCES, Sentinel, SentinelArgs, SentinelResources
 from ..args.validation import size_bytes
 from ..config.reserved import DATA_DIR
 from .metadata import Identity
@@ -134,6 +135,7 @@ SERVICE_PORT: ServicePortArgsDict = {
 }
 _NAMES = "names"
 _NAMES_DIR = "/run/names"
+_SIDECAR_RESOURCES = SentinelResources(requests=DEFAULT_RESOURCES.requests, limits=Amounts(memory="64Mi"))
 
 
 @dataclass(frozen=True)
@@ -240,8 +242,7 @@ def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
     """Return the sidecar that installs the code before the Sentinel starts, and maintains `/etc/hosts` (ADR 16)."""
     script = "sentinel_names.sh"
     return {
-        # It needs less, but the Sentinel's resources are known to satisfy any ResourceQuota or LimitRange.
-        **base_container(NAMES_CONTAINER, pods.args.server_image, pods.args.resources),
+        **base_container(NAMES_CONTAINER, pods.args.server_image, _sidecar_resources(pods.args)),
         "restart_policy": "Always",
         "command": pods.code.shell_command(script),
         "env": [*_environment(pods), {"name": "RES_OPTIONS", "value": "timeout:1 attempts:2"}],
@@ -252,6 +253,14 @@ def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
             {"name": _NAMES, "mount_path": _NAMES_DIR},
         ],
     }
+
+
+def _sidecar_resources(args: SentinelArgs) -> SentinelResources:
+    """Return the resources of the sidecar, which needs no room for clients.
+
+    If the user has set the Sentinel's resources, it gets the same, because those satisfy the user's LimitRange.
+    """
+    return _SIDECAR_RESOURCES if args.resources == DEFAULT_RESOURCES else args.resources
 
 
 def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:

@@ -30,6 +30,7 @@ from valkeyctl.cli.memory import (
     limit_conditions,
     memory_conditions,
     read_pod_warnings,
+    sentinel_memory_conditions,
 )
 from valkeyctl.cli.placement import eviction_commands, partition_advice, with_remedy
 from valkeyctl.dataplane.cluster.conditions import Report, report
@@ -380,7 +381,11 @@ def _current(
     failure = _failure(status, pods) if status and is_unsettled else ""
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
     steps = (line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING))
-    memory = (*memory_conditions(observation.outcomes.values()), *limit_conditions(limits, observation.outcomes, pods))
+    memory = (
+        *memory_conditions(observation.outcomes.values()),
+        *limit_conditions(limits, observation.outcomes, pods),
+        *sentinel_memory_conditions(observation.outcomes.values()),
+    )
     if any(condition.type == MEMORY_HEADROOM for condition in memory):  # It gives the same advice, with a size.
         hints = [hint for hint in hints if hint != SERVER_MEMORY_ADVICE]
     configured = status.desired.conditions if status and status.desired else ()

@@ -12,9 +12,10 @@ from contextlib import suppress
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
-from valkeyctl.dataplane.model import Member, one_line
+from valkeyctl.dataplane.model import Member, one_line, pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.dataplane.sentinel.model import SentinelView
 from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, join_truncated
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, age_s, path_of
@@ -61,6 +62,27 @@ def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
         "`resources.limits.memory` or `config.maxmemory`, or delete keys"
     )
     return (Condition("MemoryAvailable", Status.FALSE, "MaxmemoryReached", message),)
+
+
+def sentinel_memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
+    """Return a false SentinelMemorySufficient condition if a Sentinel has evicted clients, and otherwise ().
+
+    `outcomes` has the result for each member. The condition lasts until that Sentinel restarts, which a new limit
+    causes. Clients that were too many once will be too many again in the next drain.
+    """
+    evictions = [
+        f"{sentinel.member} has closed {pluralize(sentinel.evicted_clients, 'connection')} since it started"
+        for sentinel in outcomes
+        if isinstance(sentinel, SentinelView) and sentinel.evicted_clients
+    ]
+    if not evictions:
+        return ()
+    message = (
+        f"{join_truncated(evictions)}, because the buffers of all clients exceeded `maxmemory-clients`. Such clients "
+        "may miss a failover. Raise `sentinel.resources.limits.memory` (`resources.limits.memory` of a "
+        "`ValkeySentinel`) to 256Mi per 1,500 clients"
+    )
+    return (Condition("SentinelMemorySufficient", Status.FALSE, "ClientsEvicted", message),)
 
 
 def read_pod_warnings(discovery: MemberDiscovery) -> list[Object]:

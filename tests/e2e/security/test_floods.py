@@ -1,7 +1,8 @@
-"""Floods without credentials on every port, at the default memory limits, while clients write."""
+"""Floods without credentials on every port, and crowds of Sentinel clients, at the default memory limits."""
 
+import base64
 import time
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
@@ -26,7 +27,9 @@ from tests.e2e.harness.replication import (
 )
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.scraping import Scraper
-from tests.floods import VALKEY_FLOODS, VALKEY_TLS_FLOODS, Flood, http_floods
+from tests.e2e.journeys.commands import status
+from tests.floods import SENTINEL_FLOODS, VALKEY_FLOODS, VALKEY_TLS_FLOODS, Flood, http_floods
+from tests.subscribers import Subscribers
 from valkeyctl.agent.env import AGENT_PORT, EXPORTER_LOOPBACK, EXPORTER_PORT, METRICS_PORT
 
 pytestmark = pytest.mark.xdist_group("floods")
@@ -47,6 +50,18 @@ class Targets:
 
     def sentinels(self) -> list[Object]:
         return self.kube.items("pods", self.orders.namespace, "app.kubernetes.io/name=valkey-sentinel")
+
+    def subscribers(self, count: int) -> Subscribers:
+        """Return clients of the current Sentinels, in the order of their Pods."""
+        name = self.orders.stack.outputs()[self.orders.name]["sentinelSecretName"]
+        secret = self.kube.get("secrets", self.orders.namespace, name) or {}
+        addresses = [(pod["status"]["podIP"], direct.SENTINEL.port) for pod in self.sentinels()]
+        return Subscribers(count, addresses, base64.b64decode(secret["data"]["password"]).decode())
+
+    def reported_evictions(self) -> str:
+        """Return the message with which `status` reports the clients that Sentinels have evicted, or ""."""
+        conditions = status(self.orders.stack, self.orders.name)["conditions"]
+        return next((one["message"] for one in conditions if one["reason"] == "ClientsEvicted"), "")
 
     def send(self, floods: Iterable[Flood], pods: Sequence[Object], port: int) -> None:
         """Send one flood after the other, each to all `pods` at once."""
@@ -147,9 +162,38 @@ def test_server_port_with_tls(targets: Targets) -> None:
         targets.send(VALKEY_TLS_FLOODS.values(), [cache.pods()[cache.primary()]], direct.SERVER.port)
 
 
+def test_1500_subscribers_of_a_drained_sentinel_learn_of_the_next_failover(targets: Targets) -> None:
+    orders = targets.orders
+    subscribers = targets.subscribers(1500)
+
+    def wait_for(what: str, condition: Callable[[], bool]) -> None:
+        eventually(what, condition, timeout_s=RECOVERY_TIMEOUT_S)
+
+    @contextmanager
+    def moved_by_a_drain() -> Generator[None]:
+        with subscribers.running(network_of=targets.attacker.pid):
+            wait_for("all clients have subscribed", lambda: subscribers.are_all_on(0))
+            targets.kube.evict(orders.namespace, targets.sentinels()[0]["metadata"]["name"])
+            wait_for("all clients have moved to the next Sentinel", lambda: subscribers.are_all_on(1))
+            yield
+            wait_for("all clients are notified", subscribers.are_all_notified)
+
+    fail_over(orders, moved_by_a_drain())
+    orders.healed()
+    assert targets.reported_evictions() == ""
+
+
+def test_status_reports_more_subscribers_than_fit(targets: Targets) -> None:
+    before = targets.failures("orders-sentinel")
+    with targets.subscribers(4000).running(network_of=targets.attacker.pid):
+        message = eventually("`status` reports evictions", targets.reported_evictions, timeout_s=RECOVERY_TIMEOUT_S)
+    assert "`sentinel.resources.limits.memory`" in message
+    assert targets.failures("orders-sentinel") == before
+
+
 def test_sentinel_port(targets: Targets) -> None:
     with targets.unharmed(targets.orders):
-        targets.send(VALKEY_FLOODS.values(), targets.sentinels()[:1], direct.SENTINEL.port)
+        targets.send(SENTINEL_FLOODS.values(), targets.sentinels()[:1], direct.SENTINEL.port)
 
 
 def test_sentinels_fail_over_during_a_flood(targets: Targets) -> None:

@@ -1985,7 +1985,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 705b8df914af8ff1
+        valkeyctl/revision: 333988394f19ac47
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders
@@ -2068,7 +2068,7 @@ spec:
           timeoutSeconds: 5
         resources:
           limits:
-            memory: 64Mi
+            memory: 256Mi
           requests:
             cpu: 20m
             memory: 32Mi

@@ -1301,7 +1301,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 61a6e3991ebd6825
+        valkeyctl/revision: d893b90ac1b1db7f
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: carts
@@ -1384,7 +1384,7 @@ spec:
           timeoutSeconds: 5
         resources:
           limits:
-            memory: 64Mi
+            memory: 256Mi
           requests:
             cpu: 20m
             memory: 32Mi

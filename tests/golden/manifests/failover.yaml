@@ -2199,7 +2199,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 43b6ce4180f2d045
+        valkeyctl/revision: dedbece82eb77038
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2288,7 +2288,7 @@ spec:
           timeoutSeconds: 5
         resources:
           limits:
-            memory: 64Mi
+            memory: 256Mi
           requests:
             cpu: 20m
             memory: 32Mi

@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.dataplane.cluster.views import S00, S01, S10, absent, change, formed
-from valkeyctl.cli.memory import limit_conditions, memory_conditions
+from valkeyctl.cli.memory import limit_conditions, memory_conditions, sentinel_memory_conditions
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+from valkeyctl.dataplane.model import Endpoint
+from valkeyctl.dataplane.sentinel.model import SentinelView, sentinel
 from valkeyctl.dataplane.view import Status, View
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.observe.limits import PodLimits
@@ -19,6 +21,18 @@ def with_memory(view: View, policy: str, used: int, *, expiring: int = 0) -> Vie
     """Return `view` with both members of shard 0 using `used` MB of 100 MB."""
     memory = Memory(100 * MB, policy, expiring=expiring, counted=used * MB)
     return change(change(view, S00, memory=memory), S01, memory=memory)
+
+
+def test_evictions_of_a_sentinel_are_reported_with_the_setting() -> None:
+    def view(ordinal: int, evicted_clients: int) -> SentinelView:
+        endpoint = Endpoint(sentinel(ordinal), f"t-sentinel-{ordinal}", "host", "10.1.0.1", 26379)
+        return SentinelView(endpoint, "a" * 40, "9.1.2", evicted_clients=evicted_clients)
+
+    assert sentinel_memory_conditions([view(0, 0), *formed().view().outcomes.values()]) == ()
+    (condition,) = sentinel_memory_conditions([view(0, 0), view(1, 5300)])
+    assert (condition.status, condition.reason) == (Status.FALSE, "ClientsEvicted")
+    assert condition.message.startswith(f"{sentinel(1)} has closed 5,300 connections")
+    assert "`sentinel.resources.limits.memory`" in condition.message
 
 
 def test_full_primary_is_reported_with_remedy() -> None:

@@ -248,6 +248,7 @@ class SentinelView(SentinelReply):
         quorum_error: The error text of `SENTINEL CKQUORUM`, or "".
         in_tilt: Whether it is in TILT mode, and takes no action for 30 s after a clock jump or a stall.
         info_period_ms: Its `INFO-PERIOD`, the milliseconds between `INFO` requests to servers; None if unknown.
+        evicted_clients: The connections that it has closed since its start because of `maxmemory-clients`.
     """
 
     endpoint: Endpoint
@@ -257,6 +258,7 @@ class SentinelView(SentinelReply):
     quorum_error: str = ""
     in_tilt: bool = False
     info_period_ms: int | None = None
+    evicted_clients: int = field(default=0, compare=False)
 
     @property
     def member(self) -> Member:

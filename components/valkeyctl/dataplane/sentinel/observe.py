@@ -24,7 +24,8 @@ _ID_LENGTH = 40
 
 def observation_commands(name: str) -> tuple[Command, ...]:
     """Return the commands that observe one monitored name on a Sentinel. The parsers depend on their order."""
-    return ("INFO", "server", "sentinel"), *reply_commands(name), ckquorum_command(name), ("SENTINEL", "DEBUG")
+    info = ("INFO", "server", "sentinel", "stats")
+    return info, *reply_commands(name), ckquorum_command(name), ("SENTINEL", "DEBUG")
 
 
 INFO_SENTINEL: Command = ("INFO", "sentinel")
@@ -62,6 +63,7 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object]) -> SentinelView
         version=server_version(fields),
         in_tilt=fields.get("sentinel_tilt", "0") != "0",
         info_period_ms=int(parse_config_get(periods)["INFO-PERIOD"]),
+        evicted_clients=int(fields.get("evicted_clients", "0")),
     )
     if isinstance(primary, errors.ReplyError):
         return base

@@ -56,11 +56,12 @@ def refuse_growth_beyond_quota(change: Change) -> None:
     if shortfall := find_shortfall(limits, pods, claims):
         temporary_replicas = required_temporary_replicas(change)
         temporary = f"; this includes temporary replicas, {temporary_replicas} per shard" if temporary_replicas else ""
+        resources = ", ".join(f"`{pod_set.template.spec_key('resources')}`" for pod_set in sets)
         raise ChangeRefusedError(
             f"ResourceQuota {shortfall.quota} has no room for the update; nothing was changed",
             where=new.instance,
             cause=shortfall.cause + temporary,
-            remedy="Raise the quota first, or lower `resources`, `persistence.size` or the number of Pods.",
+            remedy=f"Raise the quota first, or lower {resources}, `persistence.size` or the number of Pods.",
         )
 
 

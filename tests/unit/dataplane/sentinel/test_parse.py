@@ -22,6 +22,12 @@ PERIODS = [b"INFO-PERIOD", b"10000", b"PING-PERIOD", b"1000"]
 REPLIES: list[object] = [INFO, ID, MASTER, [REPLICA], [PEER], b"OK 2 usable Sentinels.", PERIODS]
 
 
+def test_evicted_clients_are_counted() -> None:
+    assert "stats" in observe.observation_commands("t")[0]
+    info = INFO + b"# Stats\r\nevicted_clients:530\r\n"
+    assert observe.sentinel_view(ENDPOINT, [info, *REPLIES[1:]]).evicted_clients == 530
+
+
 def test_sentinel_replies_are_parsed() -> None:
     parsed = observe.sentinel_view(ENDPOINT, REPLIES)
     assert (parsed.sentinel_id, parsed.version) == ("a" * 40, "9.1.2")

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.unit.components.recording import declare_once
 from tests.unit.kube import pod_builders
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.ownership import owned
@@ -74,8 +75,8 @@ def put_claim(fake: FakeApi, pod: str) -> None:
     fake.put(f"{NAMESPACE}/persistentvolumeclaims/data-{pod}", {"spec": Storage("1Gi", "fast").claim_spec()})
 
 
-def put_pods(fake: FakeApi, workload: str, count: int) -> None:
-    """Store a StatefulSet whose Pods have 100Mi of memory and a PVC of 1Gi."""
+def put_pods(fake: FakeApi, workload: str, count: int, spec: Object | None = None) -> None:
+    """Store a StatefulSet whose Pods have a PVC of 1Gi, and `spec` or else 100Mi of memory."""
     statefulset = pod_builders.with_metadata(pod_builders.workload(0, replicas=count), name=workload)
     labels = pod_builders.labels(0) if workload == "sessions-s0" else {"set": workload}
     statefulset["metadata"]["labels"] = labels
@@ -86,7 +87,7 @@ def put_pods(fake: FakeApi, workload: str, count: int) -> None:
         pod["metadata"] |= {"name": f"{workload}-{ordinal}", "generateName": f"{workload}-"}
         pod["metadata"]["labels"] = {**labels, "controller-revision-hash": "r1"}
         pod["metadata"]["ownerReferences"][0]["name"] = workload
-        pod["spec"] |= containers(100) | {"volumes": [{"name": "data", "persistentVolumeClaim": {}}]}
+        pod["spec"] |= (spec or containers(100)) | {"volumes": [{"name": "data", "persistentVolumeClaim": {}}]}
         pod_builders.store(fake, pod)
         put_claim(fake, pod["metadata"]["name"])
 
@@ -144,6 +145,24 @@ def test_refusal_names_every_limit_that_is_too_low(fake: FakeApi, deployed: Obje
         refuse_growth_beyond_quota(change(deployed, deployed | {"replicas": 3}))
     assert "7 pods" in refusal.value.cause
     assert "700Mi of limits.memory" in refusal.value.cause
+
+
+def test_higher_default_limit_of_the_sentinels_needs_room(fake: FakeApi, deployed: Object) -> None:
+    """Each Sentinel had 64Mi in release 0.6. Its sidecar keeps that limit."""
+
+    def inputs(**sentinel: Any) -> Object:
+        template = declare_once("failover", sentinel=sentinel).template("sessions-sentinel")
+        servers = json.loads(deployed["pod_templates"])[0]
+        return deployed | {"pod_templates": json.dumps([servers, ["sessions-sentinel", "sentinel", template]])}
+
+    olds = inputs(resources={"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}})
+    put_pods(fake, "sessions-sentinel", 3, json.loads(olds["pod_templates"])[1][2]["spec"])
+    put_quota(fake, "limits.memory", used="1000Mi", hard="1576Mi")
+    refuse_growth_beyond_quota(change(olds, inputs()))
+    put_quota(fake, "limits.memory", used="1000Mi", hard="1575Mi")
+    with pytest.raises(ChangeRefusedError, match="needs 1576Mi") as refusal:
+        refuse_growth_beyond_quota(change(olds, inputs()))
+    assert "`sentinel.resources`" in refusal.value.remedy
 
 
 def test_standalone_sentinels_need_room(fake: FakeApi, deployed: Object) -> None:
