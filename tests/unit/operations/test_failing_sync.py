@@ -37,7 +37,7 @@ def after(links: Sequence[ReplicaLink], member: Member = EXTRA) -> Deadline:
     return deadline
 
 
-def plan_pass(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Member] = ()) -> None:
+def watch_pods(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Member] = ()) -> None:
     rollout = simulate_rollout(spec_of(1, 2))
     desired = SpecOverrides(temporary_replicas=1).apply_to(AssignmentInputs(replicas=1, extra_copy=mode))
     session = Mock(desired=desired)
@@ -45,24 +45,24 @@ def plan_pass(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Mem
     pods = [replace(pod, terminating=member in terminating) for member, pod in rollout.pods.items()]
     replacer = Mock(session=session, reporter=Mock(deadline=deadline), room=RoomWatch(desired), pods=pods, outdated=[])
     replacer.crashes = CrashWatch(deadline)
-    ClusterRollout(session, RolloutOptions(1), replacer, Mock()).plan_pass(rollout.spec, rollout.world.view())
+    ClusterRollout(session, RolloutOptions(1), replacer, Mock()).watch_pods(rollout.spec, rollout.world.view())
 
 
 @pytest.mark.parametrize("member", [REPLICA, EXTRA])
 @pytest.mark.parametrize("links", [LOOP, syncing(1, 9) * 4, [UP, *syncing(5)] * 4])
 def test_preferred_copy_gives_way_to_a_failing_sync(member: Member, links: list[ReplicaLink]) -> None:
     with pytest.raises(NoRoomError, match=f"{member} keeps failing"):
-        plan_pass(after(links, member), ExtraCopyMode.PREFERRED)
+        watch_pods(after(links, member), ExtraCopyMode.PREFERRED)
 
 
 @pytest.mark.parametrize("links", [syncing(0, 0, 0, 0, *range(20)), LOOP[:5], [*LOOP, UP, DOWN]])
 def test_copy_stays_if_its_sync_advances_or_has_finished(links: list[ReplicaLink]) -> None:
-    plan_pass(after(links), ExtraCopyMode.PREFERRED)
+    watch_pods(after(links), ExtraCopyMode.PREFERRED)
 
 
 def test_required_or_last_good_copy_stays() -> None:
-    plan_pass(after(LOOP), ExtraCopyMode.REQUIRED)
-    plan_pass(after(LOOP, REPLICA), ExtraCopyMode.PREFERRED, terminating=[Member(0, 0), REPLICA])
+    watch_pods(after(LOOP), ExtraCopyMode.REQUIRED)
+    watch_pods(after(LOOP, REPLICA), ExtraCopyMode.PREFERRED, terminating=[Member(0, 0), REPLICA])
 
 
 def test_timeout_names_the_replica_and_the_remedy() -> None:

@@ -97,9 +97,6 @@ class LargeCluster(Rollout[Spec, View, Action]):
         self.replacer.refresh()
         super().__init__(self.replacer, RolloutOptions(parallel_shards))
 
-    def run(self) -> None:
-        self._replace_outdated_pods()
-
     def monotonic(self) -> float:
         return self.now
 

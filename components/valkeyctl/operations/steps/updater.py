@@ -8,6 +8,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, Self
 
+from valkeyctl.dataplane.cluster.conditions import Report
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.connection.reuse import ReusingDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -16,13 +17,16 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.placement import ToleranceCheck
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.inputs.props import AssignmentInputs, ClusterInputs, GroupInputs, Props
-from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, DesiredT, Session, SpecT
+from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, AnySession, DesiredT, Session, SpecT
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.plan.model import PendingMigration, SpecOverrides, UpdatePlan
@@ -142,6 +146,12 @@ def _blocker(plan: Plan[Any]) -> Blocked | None:
     return plan.blocked
 
 
+def tolerance_of(session: AnySession, health: Report | GroupReport, pods: Sequence[PodState]) -> tuple[Condition, ...]:
+    """Return `Observation.tolerance`."""
+    check = ToleranceCheck(session.api, session.ref.namespace, session.desired.published())
+    return check.conditions(health.phase, health.primaries, pods)
+
+
 def health_outputs(phase: Phase, conditions: Sequence[Condition], server_version: str = "") -> dict[str, Any]:
     """Return the outputs that describe the health of an instance of any topology.
 
@@ -252,7 +262,10 @@ class Updater(Operation, ABC, Generic[DesiredT, SpecT]):
 
         The earlier stages normally leave no Pod to replace and no slot to migrate. But a server can start to crash on
         old settings, and a node that did not respond can return with misplaced slots. A repair would wait forever in
-        those cases, so this runs the same loop as `replace_pods` and `migrate_slots`, with the same safety rules.
+        those cases, so this also replaces such a Pod and migrates such slots, with the same safety rules.
+
+        The implementations are `ClusterUpdater` in `topology/cluster.py` and `ReplicationUpdater` in
+        `topology/replication.py`.
         """
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:

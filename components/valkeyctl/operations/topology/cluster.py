@@ -37,12 +37,11 @@ from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, join_n
 from valkeyctl.dataplane.operation import SILENT, Progress
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
@@ -50,7 +49,7 @@ from valkeyctl.operations.inputs.props import ClusterInputs, Props, endpoint_out
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.limits import read_limits, settings_by_shard
-from valkeyctl.operations.plan.model import PendingMigration, SpecOverrides
+from valkeyctl.operations.plan.model import PendingMigration, SpecOverrides, UpdatePlan
 from valkeyctl.operations.plan.rollout import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.plan.rollout_model import (
     ObservedCluster,
@@ -63,9 +62,10 @@ from valkeyctl.operations.plan.rollout_model import (
 from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.steps.pods.repair import drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.steps.pods.watch import check_overloaded
+from valkeyctl.operations.steps.primary.placement import with_placed_primaries
 from valkeyctl.operations.steps.progress import Health
 from valkeyctl.operations.steps.rollout.canary import migration_waits_for_code
-from valkeyctl.operations.steps.rollout.execute import ClusterPlanner, ClusterRollout, with_placed_primaries
+from valkeyctl.operations.steps.rollout.execute import ClusterPlanner, ClusterRollout
 from valkeyctl.operations.steps.updater import (
     DriftQuery,
     MigrationEstimate,
@@ -76,7 +76,11 @@ from valkeyctl.operations.steps.updater import (
     UpdateResult,
     data_loss_blocker,
     health_outputs,
+    tolerance_of,
 )
+
+_PLACEMENT_ATTEMPTS = 3
+"""Maximum rounds of primary placement in one update, in case Pods are rescheduled in between."""
 
 
 @dataclass(frozen=True)
@@ -129,47 +133,42 @@ class ClusterTopology(Topology):
         session = current.connect(kube_client(self.desired.ref), formed=query.formed)
         endpoints = session.discovery()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
-        pending = _pending_migration(session, view, pods.after_resize)
-        update = plan_update(self.desired, replace(pods.state, migration=pending))
-        outdated = any(pod.needs_replacement for pod in pods.after_resize.values())
-        spec = session.spec
-        if not outdated:  # Otherwise the primaries move in the rollout, whose preview covers their placement.
-            spec = with_placed_primaries(session, view, pods.live, is_update=query.spec_changed)
-        parallel_shards = (
-            self.with_overrides(SpecOverrides(update.temporary_replicas.total)).rollout_options(status).parallel_shards
-        )
-        planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
-        drained: list[Object] = []
-        if isinstance(planned, Done) and spec.leaving:
-            with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
-                drained = drained_workloads(session.discovery, ClusterState(spec, view), unreachable_after_s=0.0)
-        repairs = [
-            *(f"scale {kind_of(item)} {name_of(item)} to 0: its shard has been removed" for item in drained),
-            *pods.repairs,
-        ]
+
+        update = self._plan_stages(session, view, pods)
+        spec, planned = _plan_first_pass(session, view, pods, is_update=query.spec_changed)
+        repairs = (*_describe_drained_shards(session.discovery, spec, view, planned), *pods.repairs)
         migration = _estimate_migration(session, view, endpoints, query.moving)
-        # A misplaced primary is pending work, but does not make the cluster unhealthy.
-        health = report(replace(spec, primaries={}), view)
-        tolerance = ToleranceCheck(session.api, session.ref.namespace, current.desired.published())
         data_loss = data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view))
         shown = planned.actions if isinstance(planned, Steps) and not query.spec_changed else ()
+        cluster = ObservedCluster(spec, view, session.desired.extra_members)
+        # A misplaced primary is pending work, but does not make the cluster unhealthy.
+        health = report(replace(spec, primaries={}), view)
+
         return Observation(
             up_to_date=isinstance(planned, Done) and update.only_reconciles and not repairs,
             todo=(*_plan_lines(planned, migration), *map(PlanLine, repairs)),
             plan=update,
             resize=pods.resize.preview(),
-            rollout=preview_rollout(
-                ObservedCluster(spec, view, current.desired.extra_members),
-                pods.after_resize,
-                replace(self.rollout_options(status), parallel_shards=parallel_shards),
-                adds_replica=update.temporary_replicas.total > 0,
-            ),
+            rollout=self._preview_rollout(cluster, pods, update, status),
             data_loss=data_loss,
             promotion=describe_forced_steps(spec, view, shown, is_loss_shown=data_loss is not None),
             migration=migration,
             outputs=self.outputs(health, pods.live),
-            tolerance=tolerance.conditions(health.phase, health.primaries, pods.live),
+            tolerance=tolerance_of(session, health, pods.live),
         )
+
+    def _plan_stages(self, session: ClusterSession, view: View, pods: ObservedPods) -> UpdatePlan:
+        migration = _pending_migration(session, view, pods.after_resize)
+        return plan_update(self.desired, replace(pods.state, migration=migration))
+
+    def _preview_rollout(
+        self, cluster: ObservedCluster, pods: ObservedPods, update: UpdatePlan, status: InstanceStatus | None
+    ) -> tuple[str, ...]:
+        """Describe the rollout of `update`. Its temporary replicas may let more shards roll out at the same time."""
+        added = update.temporary_replicas.total
+        parallel_shards = self.with_overrides(SpecOverrides(added)).rollout_options(status).parallel_shards
+        options = replace(self.rollout_options(status), parallel_shards=parallel_shards)
+        return preview_rollout(cluster, pods.after_resize, options, adds_replica=added > 0)
 
     def start_update(self, context: UpdateContext) -> ClusterUpdater:
         """Open a session, and return the updater of one update."""
@@ -179,6 +178,26 @@ class ClusterTopology(Topology):
         """Record the planned layout unless the status has one: slots cannot move while no Pod runs."""
         status = replace(status, layout=status.layout or describe_layout(self.desired.layout))
         return status, {"layout": dict(status.layout), "primaries": dict(status.primaries)}
+
+
+def _plan_first_pass(
+    session: ClusterSession, view: View, pods: ObservedPods, *, is_update: bool
+) -> tuple[Spec, ClusterPlan]:
+    """Return the spec that an update would reconcile to, and its first plan. Raises KubeError."""
+    outdated = any(pod.needs_replacement for pod in pods.after_resize.values())
+    spec = session.spec
+    if not outdated:  # Otherwise the primaries move in the rollout, whose preview covers their placement.
+        spec = with_placed_primaries(session, view, pods.live, is_update=is_update)
+    return spec, plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
+
+
+def _describe_drained_shards(discovery: MemberDiscovery, spec: Spec, view: View, planned: ClusterPlan) -> list[str]:
+    """Return a line for each workload of a removed shard that still has Pods, once nothing else is planned."""
+    if isinstance(planned, Done) and spec.leaving:
+        with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
+            drained = drained_workloads(discovery, ClusterState(spec, view), unreachable_after_s=0.0)
+            return [f"scale {kind_of(item)} {name_of(item)} to 0: its shard has been removed" for item in drained]
+    return []
 
 
 def describe_forced_steps(spec: Spec, view: View, shown: Collection[object], *, is_loss_shown: bool) -> str:
@@ -282,6 +301,7 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
         super().__init__(topology.connect(context.api, formed=context.formed, watched=context.discovery), context)
         session = self.session
         self._topology = topology
+        self._spec = replace(session.spec, primaries={})  # The primaries are placed last.
         self._rollout = ClusterRollout(session, topology.rollout_options(context.previous), self._pods, self)
         self._capacity = CapacityCheck(session.dialer, {}, context.engine)
         self._pods_lack_capacity = False
@@ -302,15 +322,80 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
 
     def replace_pods(self) -> None:
         """Replace the outdated Pods, while every shard keeps its slots."""
-        self._rollout.replace_pods()
+        self._pods.begin()
+        self._rollout.keeps_slots = True
+        self._rollout.run()
+        self._rollout.keeps_slots = False
 
     def migrate_slots(self) -> None:
-        """Join the new shards, and migrate the slots."""
-        self._rollout.migrate_slots()
+        """Join the new shards, and migrate the slots. Only an outdated Pod that holds this up is replaced."""
+        self._pods.begin()
+        for _ in Poll("the slot migration", self._reporter.deadline, POLL_S):
+            view = self.run_loop(self._spec, self._plan_pass)
+            if not self._pods.outdated or isinstance(self._plan_repairs(self._spec, view), Done):
+                return
+            self._rollout.run_step(view)
+        raise self._pods.timeout_error("slots remain to migrate")
 
     def reconcile(self) -> None:
-        """Reconcile the cluster, and place its primaries."""
-        self._final_view = self._rollout.run()
+        """Form or repair the cluster, and place its primaries. A new cluster gets its slots here."""
+        self._pods.begin()
+        view = self.run_loop(self._spec, self._plan_pass)
+        if self._pods.outdated:
+            view = self._rollout.run()
+        self._pods.pause_deployments()
+        self._final_view = self._place_primaries(view)
+
+    def run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float = float("inf")) -> View:
+        """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline."""
+        return reconcile_cluster(
+            spec,
+            self.session.discovery,
+            self.session.dialer,
+            deadline_s=timeout_s,
+            deadline=self._reporter.deadline,
+            operation=self,
+            planner=lambda spec, view: self._plan_within_capacity(decide, spec, view),
+        )
+
+    def _plan_pass(self, spec: Spec, view: View) -> ClusterPlan:
+        """Plan one pass of the reconcile loop. The loop ends early if an outdated Pod can be replaced."""
+        self._rollout.watch_pods(spec, view)
+        return self._rollout.filter_plan(spec, view, self._plan_repairs(spec, view))
+
+    def _plan_repairs(self, spec: Spec, view: View) -> ClusterPlan:
+        return plan(defer_migration_until_upgraded(spec, view, outdated=bool(self._pods.outdated)), view)
+
+    def _plan_within_capacity(self, decide: ClusterPlanner, spec: Spec, view: View) -> ClusterPlan:
+        """Return the plan of `decide`, and keep the view so that `check_interrupted` can find unreachable members."""
+        self._last_view = view
+        self._reporter.phases.observe(view)
+        spec = replace(spec, no_spare_capacity=self._pods_lack_capacity)
+        self.watch.start_deadline.reset(view.nodes)
+        planned = decide(spec, mark_members_without_data(spec, view, self.session.discovery))
+        # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
+        return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned
+
+    def _place_primaries(self, view: View) -> View:
+        """Switch primaries over to their final members, based on where the Pods run after the rollout.
+
+        Repeats up to `_PLACEMENT_ATTEMPTS` times, because a Pod may be rescheduled in the meantime. Any remaining
+        imbalance is left to the next update.
+        """
+        is_new = not self.session.spec.formed
+        desired = self._desired.published()
+        for _ in range(_PLACEMENT_ATTEMPTS):
+            if desired.spread_primaries or desired.protects_majority or is_new:
+                self._pods.refresh()
+            spec = with_placed_primaries(self.session, view, self._pods.pods, self, is_new=is_new)
+            if isinstance(plan(spec, view), Done):
+                break
+            if not is_new:
+                serving = {member for member, node in view.nodes.items() if node.role is Role.PRIMARY}
+                targets = {Member(shard, ordinal) for shard, ordinal in spec.primaries.items()}
+                self._pods.await_dns(targets - serving)
+            view = self.run_loop(spec, plan)
+        return view
 
     def check_interrupted(self) -> None:
         """Raise if the update is interrupted or a Pod is stuck. If a Pod lacks capacity, stop the drained shards."""
@@ -360,28 +445,6 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
 
     def _observe(self) -> View:
         return observe(self.session.spec, self.session.discovery(), self.session.dialer)
-
-    def run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
-        """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline."""
-        return reconcile_cluster(
-            spec,
-            self.session.discovery,
-            self.session.dialer,
-            deadline_s=timeout_s,
-            deadline=self._reporter.deadline,
-            operation=self,
-            planner=lambda spec, view: self._plan(decide, spec, view),
-        )
-
-    def _plan(self, decide: ClusterPlanner, spec: Spec, view: View) -> ClusterPlan:
-        """Return the plan of `decide`, and keep the view so that `check_interrupted` can find unreachable members."""
-        self._last_view = view
-        self._reporter.phases.observe(view)
-        spec = replace(spec, no_spare_capacity=self._pods_lack_capacity)
-        self.watch.start_deadline.reset(view.nodes)
-        planned = decide(spec, mark_members_without_data(spec, view, self.session.discovery))
-        # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
-        return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned
 
 
 def _health(health: Report, pods: list[PodState]) -> Health:

@@ -28,7 +28,6 @@ from valkeyctl.kube.endpointslices import ensure_endpoints, write_endpoints, wri
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
 from valkeyctl.kube.records.status import (
     InstanceStatus,
@@ -48,7 +47,7 @@ from valkeyctl.operations.inputs.props import GroupInputs, Props, SwitchoverSpec
 from valkeyctl.operations.inputs.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.live_instance import recorded_sentinels
-from valkeyctl.operations.plan.model import SpecOverrides
+from valkeyctl.operations.plan.model import SpecOverrides, UpdatePlan
 from valkeyctl.operations.plan.rollout import preview_rollout, restart_warning
 from valkeyctl.operations.plan.rollout_model import (
     ObservedGroup,
@@ -87,6 +86,7 @@ from valkeyctl.operations.steps.updater import (
     UpdateResult,
     data_loss_blocker,
     health_outputs,
+    tolerance_of,
 )
 from valkeyctl.operations.topology.source.reports import current_source
 from valkeyctl.operations.topology.source.update import SourceUpdate
@@ -109,42 +109,46 @@ class ReplicationTopology(Topology):
         """Compare the servers, the Sentinels and the EndpointSlices with the desired state."""
         current = self.with_overrides(SpecOverrides(pods.state.temporary_replicas))
         session = connect_group(current.desired, kube_client(self.desired.ref), status, formed=query.formed)
-        sentinels = None
-        with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
-            sentinels = connect_sentinels(session)
-        observed = observe_group(session, sentinels, status, query.timeout_s)
+        observed = observe_group(session, _connect_existing_sentinels(session), status, query.timeout_s)
+
         update = plan_update(self.desired, pods.state)
-        final_spec = replace(observed.spec, primary=current.final_primary(observed, status))
-        group = ObservedGroup(final_spec, observed.view, current.desired.extra_members)
-        rollout = preview_rollout(
-            group, pods.after_resize, RolloutOptions(), adds_replica=update.temporary_replicas.total > 0
-        )
+        rollout = current.preview_rollout(observed, pods, update, status)
         todo = (
             *lines_of(observed.plan),
             *lines_of(observed.sentinel_plan),
             *map(PlanLine, pods.repairs),
+            *_describe_endpoint_drift(session, observed, status),
         )
-        if observed.has_outdated_endpoints:
-            todo = (*todo, PlanLine("update the EndpointSlices to match the current roles"))
-        elif are_zone_hints_outdated(session, status.zones if status else {}):
-            todo = (*todo, PlanLine("update the zone hints of the replicas' EndpointSlice"))
-        is_shown = _promotes(observed.plan) and not query.spec_changed
-        tolerance = ToleranceCheck(session.api, session.ref.namespace, current.desired.published())
+        data_loss = data_loss_blocker(
+            lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
+        )
+
         return Observation(
             up_to_date=update.only_reconciles and not (todo or rollout),
             todo=todo,
             plan=update,
             resize=pods.resize.preview(),
             rollout=rollout,
-            data_loss=data_loss_blocker(
-                lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
-            ),
-            promotion=""
-            if self.desired.previous_source
-            else describe_promotion(observed.spec, observed.view, is_shown=is_shown),
+            data_loss=data_loss,
+            promotion=self._describe_promotion(observed, query),
             outputs=group_outputs(self.desired, observed.report, pods.live, status.promotion_token if status else ""),
-            tolerance=tolerance.conditions(observed.report.phase, observed.report.primaries, pods.live),
+            tolerance=tolerance_of(session, observed.report, pods.live),
         )
+
+    def preview_rollout(
+        self, observed: ReplicationObservation, pods: ObservedPods, update: UpdatePlan, status: InstanceStatus | None
+    ) -> tuple[str, ...]:
+        """Describe the Pod replacements of `update`, and the switchovers up to the `final_primary`."""
+        final_spec = replace(observed.spec, primary=self.final_primary(observed, status))
+        group = ObservedGroup(final_spec, observed.view, self.desired.extra_members)
+        adds_replica = update.temporary_replicas.total > 0
+        return preview_rollout(group, pods.after_resize, RolloutOptions(), adds_replica=adds_replica)
+
+    def _describe_promotion(self, observed: ReplicationObservation, query: DriftQuery) -> str:
+        if self.desired.previous_source:
+            return ""  # `preview_source` describes that promotion.
+        is_shown = _promotes(observed.plan) and not query.spec_changed
+        return describe_promotion(observed.spec, observed.view, is_shown=is_shown)
 
     def final_primary(self, observed: ReplicationObservation, status: InstanceStatus | None) -> int | None:
         """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
@@ -223,6 +227,22 @@ def connect_sentinels(session: ReplicationSession) -> SentinelAccess | None:
     return sentinel_access_of(
         desired.replication.monitored_by, desired.group, session.api, desired.ref.transport, session.dialer.credentials
     )
+
+
+def _connect_existing_sentinels(session: ReplicationSession) -> SentinelAccess | None:
+    with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
+        return connect_sentinels(session)
+    return None
+
+
+def _describe_endpoint_drift(
+    session: ReplicationSession, observed: ReplicationObservation, status: InstanceStatus | None
+) -> tuple[PlanLine, ...]:
+    if observed.has_outdated_endpoints:
+        return (PlanLine("update the EndpointSlices to match the current roles"),)
+    if are_zone_hints_outdated(session, status.zones if status else {}):
+        return (PlanLine("update the zone hints of the replicas' EndpointSlice"),)
+    return ()
 
 
 def group_outputs(desired: GroupInputs, health: GroupReport, pods: list[PodState], token: str) -> dict[str, Any]:
@@ -408,31 +428,42 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
 
     def replace_pods(self) -> None:
         """Replace the outdated Pods, and update the EndpointSlices and the Sentinels for the new ones."""
-        self._roll_out()
+        self._begin_stage()
+        self._follow_roles(self._rollout.run())
 
     def reconcile(self) -> None:
         """Reconcile the servers and Sentinels, and finally switch over to the desired primary."""
-        view = self._roll_out()
+        self._begin_stage()
+        view = self._loop.reconcile(self._plan_pass)
+        if self._pods.outdated:
+            view = self._rollout.run()
+        self._follow_roles(view)
         if self._desired.replication.source is None:
             self._place_primary(view, pending_switchover(self._desired, self._reporter.status))
         reconcile_sentinels(self._loop)
         # Observe again: the primary may have changed while the Sentinels were reconciled.
-        self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
+        self._write_endpoints(self._loop.reconcile(self._plan_pass))
         self._loop.source.finish()
         if self._desired.replication.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
             delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
 
-    def _roll_out(self) -> ReplicationView:
-        """Run the loop that repairs the group and replaces its outdated Pods. Return the last observation."""
+    def _plan_pass(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+        """Plan one pass of the reconcile loop. The loop ends early if an outdated Pod can be replaced."""
+        self._rollout.watch_pods(spec, view)
+        return self._rollout.filter_plan(spec, view, plan(spec, view))
+
+    def _begin_stage(self) -> None:
         request = pending_switchover(self._desired, self._reporter.status)
         if request is not None and request.to is not None and self._context.finished:
             self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
-        view = self._rollout.run()
+        self._pods.begin()
+
+    def _follow_roles(self, view: ReplicationView) -> None:
+        """Update the EndpointSlices and the Sentinels for the members and roles in `view`."""
         self._write_endpoints(view)
         self._await_removed_pods()
         reconcile_sentinels(self._loop)
-        return view
 
     def _await_removed_pods(self) -> None:
         """Wait for the Pods that a scale-in has deleted: Sentinels cannot forget a server that still replicates.
@@ -535,7 +566,7 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
             except ApiConflictError:
                 if attempt == ENDPOINT_WRITE_ATTEMPTS - 1:
                     raise
-                view = self._loop.reconcile(self._rollout.plan_pass)
+                view = self._loop.reconcile(self._plan_pass)
             else:
                 self._reporter.record_steps([CompletedStep(f"endpoints of {line}") for line in changes], debug=True)
                 return
@@ -552,7 +583,7 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
         self._loop.switch_over(target, primary)
         # Record it immediately, so that the next update does not repeat it if this one fails later.
         self._record_switchover(request)
-        self._loop.reconcile(self._rollout.plan_pass)
+        self._loop.reconcile(self._plan_pass)
 
     def _record_switchover(self, request: SwitchoverSpec | None) -> None:
         if request is not None:
@@ -588,7 +619,7 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
         if not (problem := target_disk_problem(view, primary, target)):
             return
         for _ in Poll(f"the volume of {target}", self._loop.remaining_s(SWITCHOVER_TIMEOUT_S), SLOW_POLL_S, self):
-            if not (problem := target_disk_problem(self._loop.reconcile(self._rollout.plan_pass), primary, target)):
+            if not (problem := target_disk_problem(self._loop.reconcile(self._plan_pass), primary, target)):
                 return
         raise BlockedError(
             f"cannot switch over from {primary} to {target}",

@@ -1,14 +1,15 @@
 """Execution of a rollout: evicts Pods, waits for their replacements and switches primaries over.
 
-`plan.rollout` chooses the steps. The loop runs under the Lease of `pulumi up`. In the meantime the agents only guard
-their own servers and fail over a lost primary.
+`plan.rollout` chooses the steps. An `Updater` starts a rollout only if a Pod is outdated, and lends it the reconcile
+loop, because each new Pod must join and synchronize before the next one may stop. Both run under the Lease of
+`pulumi up`. In the meantime the agents only guard their own servers and fail over a lost primary.
 """
 
 from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Generic, Protocol, TypeVar
 
@@ -17,18 +18,14 @@ from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, 
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.operation import SILENT, Operation
-from valkeyctl.dataplane.placement.primaries import with_protected_majority, with_spread_primaries
 from valkeyctl.dataplane.reconcile.loop import SETTLE_S
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
-from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.view import View
 from valkeyctl.dataplane.wait import POLL_S, SLOW_POLL_S, Poll
-from valkeyctl.kube.pods.placement import placement_of
-from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.inputs.session import ClusterSession
 from valkeyctl.operations.plan.rollout import await_extra_copies, plan_meanwhile, plan_rollout
 from valkeyctl.operations.plan.rollout_model import (
@@ -72,8 +69,11 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         self._sidecars = SidecarWatch()
         self._canary = Canary(replacer.discovery, replacer.reporter.deadline, replacer.crashes)
 
-    def plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
-        """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
+    def watch_pods(self, spec: SpecT, view: ViewT) -> None:
+        """Refresh the Pod state during a reconcile pass, and remove the Pods that are stranded on a lost node.
+
+        Raises NoRoomError if the extra copies must go, or KubeError.
+        """
         self._replacer.poll(members_missing=bool(view.missing))
         # Pods that keep crashing may never be healthy all at once. `PodStartDeadline` reports one that cannot start.
         crashes = self._replacer.crashes
@@ -82,19 +82,25 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             self._replacer.replace_stranded(self._observed(spec, view))
         if self._extra and (failing := self._replacer.reporter.deadline.failing_syncs):
             self._replacer.room.check_syncs(failing, self._observed(spec, view), rollout_pods(self._replacer.pods))
-        planned = self._plan(spec, view)
+
+    def filter_plan(self, spec: SpecT, view: ViewT, planned: Plan[StepT]) -> Plan[StepT]:
+        """Return `planned`, or Done to end the reconcile loop as soon as an outdated Pod can be replaced."""
         if isinstance(planned, Done) or not self._replacer.outdated:
             return planned
         return Done() if isinstance(self._next_step(spec, view), Replace) else planned
 
-    def _replace_outdated_pods(self) -> ViewT:
-        """Reconcile and execute rollout steps until no Pod is outdated. Return the final observed state."""
+    def run(self) -> ViewT:
+        """Replace Pods until none is outdated, and return the final observed state. Idempotent and resumable.
+
+        A primary moves only if its Pod must be replaced. Call `PodReplacer.begin` first. Raises BlockedError,
+        DeadlineExceededError, KubeError, or the errors of the operation.
+        """
         replacer = self._replacer
         step: RolloutStep | None = None
         poll = Poll("the rollout", float("inf"), POLL_S)
         for _ in poll:
             replacer.operation.check_interrupted()
-            view = self._reconcile(self.plan_pass)
+            view = self._reconcile(self._plan_pass)
             if not replacer.outdated:
                 return view
             if isinstance(step, Await):  # The watched view is enough to keep waiting, but not to act.
@@ -113,6 +119,15 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             else:
                 poll.interval_s = POLL_S if isinstance(step, Finished) else 0.0
         raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
+
+    def run_step(self, view: ViewT) -> None:
+        """Take only the next step of the rollout, for an outdated Pod that holds up other work. Raises like `run`."""
+        self._replacer.reread()
+        self._execute(self._next_step(self._current_spec(), view), view)
+
+    def _plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        self.watch_pods(spec, view)
+        return self.filter_plan(spec, view, self._plan(spec, view))
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
         replacer = self._replacer
@@ -200,15 +215,6 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
         self.desired_primary: int | None = None
         self._loop = loop
 
-    def run(self) -> ReplicationView:
-        """Reconcile the servers, replace all outdated Pods, and return the final observed state.
-
-        The primary moves only as the rollout needs; the caller places it afterward. Idempotent and resumable. Raises
-        BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
-        """
-        self._replacer.begin()
-        return self._replace_outdated_pods()
-
     def _pending_failover(self) -> str:
         return self._loop.mode.pending_discovery(self._extra[0]) if self._extra else ""
 
@@ -254,17 +260,10 @@ SWITCHOVER_TIMEOUT_S = 60.0
 """Seconds allowed for one `CLUSTER FAILOVER`, including the wait for an eligible replica."""
 EXTRA_SWITCHOVER_S = 6.0
 """Additional seconds for each further shard. Switchovers run sequentially, and the servers may have to retry one."""
-_PLACEMENT_ATTEMPTS = 3
-"""Maximum rounds of primary placement in one update, in case Pods are rescheduled in between."""
-_NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does not allow `get` on `nodes`"
 
 
 class ClusterRollout(Rollout[Spec, View, Action]):
-    """The rolling update of a cluster, its slot migration, and the placement of its primaries.
-
-    Each is idempotent and resumable, and raises BlockedError, DeadlineExceededError, KubeError, or the errors of the
-    operation.
-    """
+    """The rolling update of a cluster. While `keeps_slots` is set, its reconcile loop migrates no slot."""
 
     def __init__(
         self, session: ClusterSession, options: RolloutOptions, replacer: PodReplacer, loop: ClusterLoop
@@ -272,40 +271,10 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         super().__init__(replacer, options)
         self._session = session
         self._loop = loop
-        self._keeps_slots = False
-
-    def replace_pods(self) -> None:
-        """Replace all outdated Pods, while every shard keeps its slots."""
-        self._keeps_slots = True
-        self._replacer.begin()
-        self._replace_outdated_pods()
-        self._keeps_slots = False
-
-    def migrate_slots(self) -> None:
-        """Reconcile the cluster to its layout. Only an outdated Pod that holds this up is replaced.
-
-        Also raises MigrationRefusedError, if a key is too large for the running servers.
-        """
-        replacer = self._replacer
-        replacer.begin()
-        spec = self._current_spec()
-        for _ in Poll("the slot migration", replacer.reporter.deadline, POLL_S):
-            view = self._reconcile(self.plan_pass)
-            if not replacer.outdated or isinstance(self._plan(spec, view), Done):
-                return
-            replacer.reread()
-            self._execute(self._next_step(spec, view), view)
-        raise replacer.timeout_error("slots remain to migrate")
-
-    def run(self) -> View:
-        """Repair whatever still differs from the spec, place the primaries, and return the final observed state."""
-        self._replacer.begin()
-        view = self._replace_outdated_pods()
-        self._replacer.pause_deployments()
-        return self._place_primaries(view)
+        self.keeps_slots = False
 
     def _current_spec(self) -> Spec:
-        return replace(self._session.spec, primaries={}, keep_slots=self._keeps_slots)
+        return replace(self._session.spec, primaries={}, keep_slots=self.keeps_slots)
 
     def _reconcile(self, planner: ClusterPlanner) -> View:
         return self._loop.run_loop(self._current_spec(), planner, float("inf"))
@@ -319,28 +288,6 @@ class ClusterRollout(Rollout[Spec, View, Action]):
     def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002 - observes again
         timeout_s = SWITCHOVER_TIMEOUT_S + (len(primaries) - 1) * EXTRA_SWITCHOVER_S
         self._loop.run_loop(replace(self._current_spec(), primaries=dict(primaries)), SwitchoverPlanner(), timeout_s)
-
-    def _place_primaries(self, view: View) -> View:
-        """Switch primaries over to their final members, based on where the Pods run after the rollout.
-
-        Repeats up to `_PLACEMENT_ATTEMPTS` times, because a Pod may be rescheduled in the meantime. Any remaining
-        imbalance is left to the next update.
-        """
-        session = self._session
-        replacer = self._replacer
-        is_new = not session.spec.formed
-        desired = session.desired.published()
-        for _ in range(_PLACEMENT_ATTEMPTS):
-            if desired.spread_primaries or desired.protects_majority or is_new:
-                replacer.refresh()
-            spec = with_placed_primaries(session, view, replacer.pods, replacer.operation, is_new=is_new)
-            if isinstance(plan(spec, view), Done):
-                break
-            if not is_new:
-                serving = {member for member, node in view.nodes.items() if node.role is Role.PRIMARY}
-                replacer.await_dns(_members(spec.primaries) - serving)
-            view = self._loop.run_loop(spec, plan, float("inf"))
-        return view
 
 
 @dataclass
@@ -365,35 +312,3 @@ class SwitchoverPlanner:
         now = time.monotonic()
         self._stalled_since = self._stalled_since or now
         return Done() if now - self._stalled_since >= SETTLE_S else planned
-
-
-def with_placed_primaries(
-    session: ClusterSession,
-    view: View,
-    pods: Sequence[PodState],
-    operation: Operation = SILENT,
-    *,
-    is_new: bool = False,
-    is_update: bool = True,
-) -> Spec:
-    """Return the session's spec with `primaries` set to the best placement for the Pods' current locations.
-
-    The primaries are spread evenly if the spec requests that, or if the cluster was just formed (`is_new`): a Pod that
-    started late loses its slots to another member. Otherwise an update makes only the switchovers that the agents would
-    make right after it. Those are not drift, so they are omitted unless `is_update` is set.
-
-    If spreading is enabled and RBAC forbids reading Nodes, `operation` receives a notice. Raises KubeError.
-    """
-    desired = session.desired.published()
-    default_axes = ("zone", "node") if is_new else ()
-    axes = desired.spread_primaries or default_axes
-    if not axes:
-        if is_update and desired.protects_majority:
-            return with_protected_majority(session.spec, view, placement_of(session.api, pods))
-        return session.spec
-    placement = placement_of(session.api, pods, with_zones="zone" in axes)
-    if not placement.can_read_nodes and desired.spread_primaries:
-        operation.progress(_NO_ZONES)
-    return with_spread_primaries(
-        session.spec, view, placement, prefer_zero=session.desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
-    )
