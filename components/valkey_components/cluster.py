@@ -33,11 +33,14 @@ class ValkeyCluster(ValkeyInstance):
 
     Child resources are created in this order, and deleted in reverse:
 
-    1. `Preflight`, which rejects objects of other owners before anything is written.
+    1. `Preflight`, which refuses unsafe changes, and then prepares the instance: it switches primaries before a
+       scale-in, pauses or resumes, resizes PVCs, and deletes replaced PodDisruptionBudgets.
     2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy and RBAC objects, their
        `PrerequisiteGuard`, and the PVCs.
     3. For each shard, a StatefulSet or one Deployment per member, and a `ShardGuard`.
     4. `SlotAssignment`, which reconciles membership, slots and roles.
+
+    Between updates, the agent in each Pod fails over and repairs; see `valkeyctl/agent/main.py`.
 
     See `ValkeyInstance` for the outputs that all topologies share.
 

@@ -37,11 +37,14 @@ class ValkeyReplicationGroup(ValkeyInstance):
     Both subclasses give their children the same names, and each has an alias to the other's type, so an instance can
     change between them in place. Child resources are created in this order, and deleted in reverse:
 
-    1. `Preflight`, which rejects objects of other owners before anything is written.
+    1. `Preflight`, which refuses unsafe changes, and then prepares the instance: it switches primaries before a
+       scale-in, pauses or resumes, resizes PVCs, and deletes replaced PodDisruptionBudgets.
     2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy and RBAC objects, their
        `PrerequisiteGuard`, the PVCs and any Sentinels.
     3. The StatefulSet of the servers.
     4. `PrimaryAssignment`, which reconciles the roles and the Sentinel monitoring.
+
+    Between updates, the agent in each Pod fails over and repairs; see `valkeyctl/agent/main.py`.
 
     See `ValkeyInstance` for the outputs that all topologies share.
 

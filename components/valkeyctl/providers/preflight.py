@@ -52,7 +52,7 @@ class PreflightProvider(Provider):
     """The provider of Preflight. Pulumi pickles it by reference, so its import path must not change.
 
     The checks are in `operations/check/`, and change nothing. Only `create` and `update` continue with
-    `operations/apply/preparation/`.
+    `operations/apply/preparation/sequence.py`, which switches primaries, pauses, resizes PVCs and deletes budgets.
     """
 
     one_per_instance = True
@@ -109,7 +109,7 @@ class PreflightProvider(Provider):
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", _outputs(props, change))
 
     def on_update(self, olds: Props, news: Props, request: Request) -> Props:
-        """Repeat the checks of `on_create`, and prepare the servers for a scale-in, pause or resume."""
+        """Repeat the checks of `on_create`, and run the preparations, which change the instance."""
         change = _change(olds, news, request)
         chain.run(chain.UPDATE, change)
         prepare_update(change)

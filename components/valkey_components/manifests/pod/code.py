@@ -126,7 +126,10 @@ class Code:
         ]
 
     def python_command(self) -> list[str]:
-        """Return the command of an installer that then runs the bundle."""
+        """Return the command of an installer that then runs the bundle.
+
+        The bundle calls `main` in `valkeyctl/agent/main.py`, or in a Job `main` in `valkeyctl/backup/main.py`.
+        """
         return [*PYTHON, "-c", self._installer(_PYTHON_INSTALLER, self.bundle)]
 
     def shell_command(self, script: str) -> list[str]:

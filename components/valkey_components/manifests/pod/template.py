@@ -299,6 +299,8 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
     The kubelet starts it before the server, restarts it whenever it exits, and stops it after the server. It has no
     startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
     is the only container with credentials for the API server.
+
+    Its command runs `main` in `valkeyctl/agent/main.py`.
     """
     args = pod.spec
     limit = memory_limit(pod.spec)

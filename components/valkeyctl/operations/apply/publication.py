@@ -120,10 +120,9 @@ class ActiveSpec:
         if any(map(is_rejected, pods)):
             make_room(desired, discovery, context)
 
-    def reconcile(self) -> None:
-        """Reconcile the servers, and then update what depends on their final Pods."""
+    def annotate_final_pods(self) -> None:
+        """Update the autoscaler annotations and the zones, which depend on the Pods that the last stage has left."""
         session = self.updater.session
-        self.updater.reconcile()
         if self._has_stale_annotations:
             update_autoscaler_annotations(session.discovery, only_copies=False)
         self.updater.apply_zones(record_zones(session, self._zones))

@@ -132,7 +132,9 @@ class StageRunner:
                 self._move_primaries(self._desired.replicas + stage.overrides.temporary_replicas)
                 self._publish(stage.overrides)
             case Reconcile():
-                self._publish(SpecOverrides()).reconcile()
+                active = self._publish(SpecOverrides())
+                active.updater.reconcile()  # `ClusterUpdater` or `ReplicationUpdater`, in `operations/topology/`.
+                active.annotate_final_pods()
 
     def _resize(self, plan: ResizePlan) -> None:
         """Resize Pods in place. The next plan replaces those that stay outdated (ADR 33)."""

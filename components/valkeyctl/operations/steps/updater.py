@@ -263,9 +263,6 @@ class Updater(Operation, ABC, Generic[DesiredT, SpecT]):
         The earlier stages normally leave no Pod to replace and no slot to migrate. But a server can start to crash on
         old settings, and a node that did not respond can return with misplaced slots. A repair would wait forever in
         those cases, so this also replaces such a Pod and migrates such slots, with the same safety rules.
-
-        The implementations are `ClusterUpdater` in `topology/cluster.py` and `ReplicationUpdater` in
-        `topology/replication.py`.
         """
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:

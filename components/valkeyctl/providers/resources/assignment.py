@@ -60,7 +60,10 @@ def _assignment_props(
 
 
 class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
-    """The membership, slots and roles of a cluster. Each cluster has one, which depends on all its shards."""
+    """The membership, slots and roles of a cluster. Each cluster has one, which depends on all its shards.
+
+    `SlotAssignmentProvider` in `valkeyctl/providers/assignment.py` implements it.
+    """
 
     phase: pulumi.Output[str]
     conditions: pulumi.Output[list[dict[str, str]]]
@@ -85,6 +88,8 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
     """The roles and Sentinel monitoring of a replication group. Each `replica` or `failover` instance has one.
 
     It depends on the instance's StatefulSet, and on the `SentinelMonitor` of the instance's own Sentinels.
+
+    `PrimaryAssignmentProvider` in `valkeyctl/providers/assignment.py` implements it.
     """
 
     phase: pulumi.Output[str]
@@ -113,6 +118,8 @@ class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor")
     """The readiness and rolling update of a set of Sentinels. Each set has one, which depends on its StatefulSet.
 
     The `PrimaryAssignment` of an instance that the set monitors depends on this resource.
+
+    `SentinelMonitorProvider` in `valkeyctl/providers/sentinels.py` implements it.
     """
 
     def __init__(

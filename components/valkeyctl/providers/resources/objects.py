@@ -21,6 +21,8 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
     is used unchanged. Deleting the resource deletes the namespace only if this stack created it, and it contains no
     retained PVC and no object of another owner.
 
+    `NamespaceProvider` in `valkeyctl/providers/namespace.py` implements it.
+
     Attributes:
         namespace: Name of the namespace. Pass it to a component to make the component depend on this resource.
     """
@@ -80,6 +82,8 @@ class Password(dynamic.Resource, module="valkey", name="Password"):
     """A generated password, stored under the key `password` in the Secret `secret`. An existing one is kept.
 
     The password never enters Pulumi's state.
+
+    `PasswordProvider` in `valkeyctl/providers/password.py` implements it.
     """
 
     def __init__(self, name: str, secret: str, location: SecretLocation, opts: pulumi.ResourceOptions) -> None:
@@ -91,6 +95,8 @@ class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords")
     """The generated passwords of the system users of an instance or a Sentinel set, in the Secret `<target>-system`.
 
     The passwords never enter Pulumi's state.
+
+    `SystemPasswordsProvider` in `valkeyctl/providers/password.py` implements it.
     """
 
     def __init__(
@@ -151,6 +157,8 @@ class PodCode(dynamic.Resource, module="valkey", name="PodCode"):
 
     With a pulumi-kubernetes ConfigMap, Pulumi would delete the previous version while a Job or ReplicaSet still needs
     it. It would also store several hundred kilobytes in the state twice, and compare them character by character.
+
+    `PodCodeProvider` in `valkeyctl/providers/code.py` implements it.
     """
 
     def __init__(self, name: str, connection: Connection, args: PodCodeArgs, opts: pulumi.ResourceOptions) -> None:

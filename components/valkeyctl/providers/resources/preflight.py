@@ -86,11 +86,14 @@ def _detached(output: pulumi.Output[T]) -> pulumi.Output[T | None]:
 
 
 class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
-    """The first resource of an instance, on which all others depend. It rejects unsafe changes before any write.
+    """The first resource of an instance, on which all others depend. It checks a change, and prepares the instance.
 
-    The checks run in `check` during the preview. `create` and `update` repeat the ownership and certificate checks just
-    before the first write, and then run the preparations. Those create the ConfigMaps and the Lease that `pulumi up`
-    and the agents share, and resize, scale in or pause. The resource is deleted last, and removes what is left over.
+    The checks run in `check` during the preview, and change nothing. `create` and `update` repeat the ownership and
+    certificate checks, and then act before Pulumi writes any object. They create the shared ConfigMaps and the Lease,
+    switch primaries away from Pods that a scale-in removes, pause or resume, resize PVCs, and delete replaced
+    PodDisruptionBudgets. The resource is deleted last, and removes what is left over.
+
+    `PreflightProvider` in `valkeyctl/providers/preflight.py` implements it.
 
     Attributes:
         larger_claims: The size of each existing PVC that is larger than the spec, by name. See `claim_size`.

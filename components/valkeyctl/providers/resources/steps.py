@@ -10,6 +10,8 @@ class IssuedCertificate(InstanceResource, module="valkey", name="IssuedCertifica
     """The result of a cert-manager Certificate: a Secret that is ready for use. The workloads depend on it.
 
     The Certificate has the name of its Secret, and cert-manager has `timeout_s` seconds to issue it.
+
+    `IssuedCertificateProvider` in `valkeyctl/providers/certificate.py` implements it.
     """
 
     provider_reference = ProviderReference("certificate:IssuedCertificateProvider")
@@ -21,6 +23,8 @@ class BackupDestination(InstanceResource, module="valkey", name="BackupDestinati
 
     The input `settings` has the parts of the spec that affect access to the destination. A change to them repeats the
     test. Deleting the resource deletes no backup.
+
+    `BackupDestinationProvider` in `valkeyctl/providers/destination.py` implements it.
     """
 
     provider_reference = ProviderReference("destination:BackupDestinationProvider")
@@ -34,6 +38,8 @@ class UpgradeBackup(InstanceResource, module="valkey", name="UpgradeBackup"):
 
     The input `image` is the desired server image. If its tag has no `version`, every change of it counts as a change of
     version. The backup fails if it makes no progress for `timeout_s` seconds.
+
+    `UpgradeBackupProvider` in `valkeyctl/providers/upgrade_backup.py` implements it.
     """
 
     provider_reference = ProviderReference("upgrade_backup:UpgradeBackupProvider")
@@ -47,6 +53,8 @@ class Downtime(InstanceResource, module="valkey", name="Downtime"):
 
     It depends on everything that can be written or tested while the old Pods serve, such as the certificate. The
     ConfigMap with the settings and the StatefulSets depend on it. Each Pod has `timeout_s` seconds to stop.
+
+    `DowntimeProvider` in `valkeyctl/providers/downtime.py` implements it.
     """
 
     provider_reference = ProviderReference("downtime:DowntimeProvider")
@@ -74,6 +82,8 @@ class PrerequisiteGuard(InstanceResource, module="valkey", name="PrerequisiteGua
       read that the instance is being destroyed.
     - Pulumi's state grows linearly. With a Service for each member or a PodDisruptionBudget for each shard, direct
       dependencies would make every workload list the objects of all shards.
+
+    `PrerequisiteGuardProvider` in `valkeyctl/providers/prerequisites.py` implements it.
     """
 
     provider_reference = ProviderReference("prerequisites:PrerequisiteGuardProvider")
@@ -85,6 +95,8 @@ class ShardGuard(InstanceResource, module="valkey", name="ShardGuard"):
     Its deletion fails while the shard owns or imports slots or holds keys, or while that cannot be determined. The
     exception is a destroy of the whole instance, which `SlotAssignment` has recorded in the status ConfigMap by then.
     The input `shard` is the shard's number.
+
+    `ShardGuardProvider` in `valkeyctl/providers/assignment.py` implements it.
     """
 
     provider_reference = ProviderReference("assignment:ShardGuardProvider")
