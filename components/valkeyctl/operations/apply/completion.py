@@ -7,7 +7,6 @@ from dataclasses import replace
 from valkeyctl.dataplane.placement.tolerance import tolerance_in, tolerance_warning
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Status
 from valkeyctl.dataplane.wait import POLL_S, Poll
-from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.records.status import (
@@ -19,7 +18,7 @@ from valkeyctl.operations.steps.data_loss import await_loss_reports, forget_remo
 from valkeyctl.operations.steps.pods.watch import wait_for_sidecars
 from valkeyctl.operations.steps.progress import Health
 from valkeyctl.operations.steps.rollout.temporary_replicas import clean_up_temporary_replicas
-from valkeyctl.operations.steps.updater import AnyUpdater, UpdateContext, UpdateResult
+from valkeyctl.operations.steps.updater import AnyUpdater, UpdateContext, UpdateResult, tolerance_of
 
 #: Seconds to wait for the first Ready Pod after the servers are reconciled. The default probe runs every 2 s.
 READY_POD_TIMEOUT_S = 30.0
@@ -95,9 +94,7 @@ def _with_tolerance(health: Health, updater: AnyUpdater, context: UpdateContext)
     """Add the condition `FaultTolerant`, and warn of a new risk."""
     session = updater.session
     previous = context.previous or InstanceStatus("")
-    check = ToleranceCheck(context.api, session.ref.namespace, session.desired.published())
-    pods = updater.watch.read_pods(session.members)
-    tolerance = check.conditions(health.phase, health.primaries, pods)
+    tolerance = tolerance_of(session, health, updater.watch.read_pods(session.members))
     is_new = tolerance != tolerance_in(previous.conditions)
     if is_new and (risk := tolerance_warning(tolerance)):
         context.warn(risk)

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.connection.reuse import ReusingDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.operation import Operation, Progress
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
@@ -146,8 +146,10 @@ def _blocker(plan: Plan[Any]) -> Blocked | None:
     return plan.blocked
 
 
-def tolerance_of(session: AnySession, health: Report | GroupReport, pods: Sequence[PodState]) -> tuple[Condition, ...]:
-    """Return `Observation.tolerance`."""
+def tolerance_of(
+    session: AnySession, health: Report | GroupReport | Health, pods: Sequence[PodState]
+) -> tuple[Condition, ...]:
+    """Return the condition `FaultTolerant` for the placement of `pods`, or () if it does not apply."""
     check = ToleranceCheck(session.api, session.ref.namespace, session.desired.published())
     return check.conditions(health.phase, health.primaries, pods)
 
@@ -283,6 +285,10 @@ class Updater(Operation, ABC, Generic[DesiredT, SpecT]):
     def progress(self, message: str) -> None:
         """Show a progress line, after the number of replaced Pods."""
         self._context.progress(f"{self._pods.progress_prefix}{message}")
+
+    def report(self, progress: Progress) -> None:
+        """Record the progress of a reconcile."""
+        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=bool(self._pods.outdated))
 
     def warn(self, message: str) -> None:
         """Log a warning."""

@@ -34,7 +34,7 @@ from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, join_names, pluralize
-from valkeyctl.dataplane.operation import SILENT, Progress
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.view import Role, View
@@ -408,10 +408,6 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
             if self.watch.check(missing, spec.all_members, lambda: state.awaited, spec.leaving):
                 self._pods_lack_capacity = True
                 self._reporter.record_steps(scale_down_drained_shards(self.session.discovery, state))
-
-    def report(self, progress: Progress) -> None:
-        """Record the progress of a reconcile."""
-        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=bool(self._pods.outdated))
 
     def finish(self) -> UpdateResult:
         """Scale down leftover shards, and return the final state."""

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
 from valkeyctl.dataplane.model import Member, join_names, pluralize, pod_name
-from valkeyctl.dataplane.operation import Operation, Progress
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Plan, PlanLine, Steps, lines_of
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.conditions import GroupReport
@@ -499,10 +499,6 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
             spec = self.session.spec
             check_overloaded(self._ref.namespace, view.missing.values())
             self.watch.check(missing.values(), spec.all_members, lambda: missing, spec.leaving)
-
-    def report(self, progress: Progress) -> None:
-        """Record the progress of a reconcile."""
-        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=bool(self._pods.outdated))
 
     def finish(self) -> UpdateResult:
         """Return the final state. The group was just reconciled, so a result other than Ready is retried briefly."""
