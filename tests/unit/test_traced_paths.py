@@ -64,6 +64,11 @@ def test_last_step_has_the_result(heading: str, result: str) -> None:
     assert result in words_reached(PAGE.parent / target, name)
 
 
+def test_at_most_ten_files_lead_to_the_assignment_of_slots() -> None:
+    files = {target for _, target in NUMBERED_STEP.findall(section("Slots are assigned"))}
+    assert len({"__main__.py", *files}) <= 10
+
+
 def test_links_in_docstrings_lead_to_a_definition() -> None:
     links = {link for file in COMPONENTS.rglob("*.py") for link in DOCSTRING_LINK.findall(file.read_text())}
     assert ("main", "valkeyctl/agent/main.py") in links

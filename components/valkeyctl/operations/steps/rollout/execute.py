@@ -72,7 +72,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
     def watch_pods(self, spec: SpecT, view: ViewT) -> None:
         """Refresh the Pod state during a reconcile pass, and remove the Pods that are stranded on a lost node.
 
-        Raises NoRoomError if the extra copies must go, or KubeError.
+        Raises BlockedError if a new Pod has crashed, NoRoomError if the extra copies must go, or KubeError.
         """
         self._replacer.poll(members_missing=bool(view.missing))
         # Pods that keep crashing may never be healthy all at once. `PodStartDeadline` reports one that cannot start.
