@@ -24,6 +24,7 @@ from .args.sentinel import Sentinel, SentinelArgs
 from .args.validation import Problem
 from .base import component_type
 from .children.context import Children, labeling
+from .children.ignored_fields import record_ignored_fields
 from .children.monitoring import create_pod_monitor
 from .children.prerequisites import create_certificate
 from .children.resource_names import ResourceNames, refuse_duplicate_urn
@@ -187,6 +188,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             provider_id=access.provider_id,
             opts=options,
         )
+        record_ignored_fields(self, preflight)
         children = Children(self, inputs, access, self._identity, preflight, added, names)
         with preflight.collecting_objects():
             certificate = create_certificate(children, args.tls)

@@ -13,7 +13,13 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.kube.api.objects import AddedMetadata, with_added
-from valkeyctl.kube.labels import RECLAIM_ANNOTATION, SENTINEL, STORAGE_ANNOTATION, system_secret_name
+from valkeyctl.kube.labels import (
+    RECLAIM_ANNOTATION,
+    REVERTS_ANNOTATION,
+    SENTINEL,
+    STORAGE_ANNOTATION,
+    system_secret_name,
+)
 from valkeyctl.providers import Connection
 from valkeyctl.providers.resources.objects import Password, PodCode, PodCodeArgs, SecretLocation, SystemPasswords
 from valkeyctl.providers.resources.preflight import Preflight
@@ -28,6 +34,7 @@ from ..manifests.network.services import service_annotations
 from ..manifests.pod.code import Code
 from ..names import claim_name, headless_name
 from ..provider import KubernetesAccess
+from .ignored_fields import with_annotation
 from .resource_names import ResourceNames
 
 if TYPE_CHECKING:
@@ -101,7 +108,7 @@ class Children:
             # Names are fixed, so `pulumi up --replace` would otherwise delete the object that it has just written.
             delete_before_replace=True,
             ignore_changes=ignore_changes,
-            transformations=[self._add_to_preflight, self._add_metadata],
+            transformations=[self._add_to_preflight, self._add_metadata, self._add_revert_count],
         )
 
     def _add_to_preflight(self, args: pulumi.ResourceTransformationArgs) -> None:
@@ -121,6 +128,13 @@ class Children:
         # If the whole metadata were one Output, an unknown label would also make the name unknown.
         # Pulumi would then plan a replacement.
         completed = {**metadata, "labels": merged("labels"), "annotations": merged("annotations")}
+        return pulumi.ResourceTransformationResult({**args.props, "metadata": completed}, args.opts)
+
+    def _add_revert_count(self, args: pulumi.ResourceTransformationArgs) -> pulumi.ResourceTransformationResult:
+        """Add the annotation whose change makes Pulumi revert manual changes. Pulumi omits it while it is None."""
+        metadata = cast("Mapping[str, Any]", args.props["metadata"])
+        count = self.preflight.revert_count(args.type_.rpartition(":")[2], metadata["name"])
+        completed = {**metadata, "annotations": with_annotation(metadata["annotations"], REVERTS_ANNOTATION, count)}
         return pulumi.ResourceTransformationResult({**args.props, "metadata": completed}, args.opts)
 
     def config_map(

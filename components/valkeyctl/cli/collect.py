@@ -12,6 +12,7 @@ from http import HTTPStatus
 from itertools import repeat
 
 from valkeyctl.cli.backups import BackupOverview, backup_overview
+from valkeyctl.cli.manual_changes import WRONG_ENDPOINTS, change_conditions
 from valkeyctl.cli.members import (
     MemberOverview,
     SentinelOverview,
@@ -289,12 +290,13 @@ def overview(found: FoundInstance, transport: str) -> Overview:
         partial(found.dialer, transport),
         partial(password_conditions, found.discovery),
         partial(code_conditions, found.api, found.namespace, found.instance),
+        partial(change_conditions, found.api, found.namespace, found.instance, found.owner),
         partial(backup_overview, found.api, found.namespace, found.instance, found.status or InstanceStatus("")),
         partial(read_pod_warnings, found.discovery),
         lambda: _with_nodes(found.discovery, read_pod_states(found.discovery, found.desired.members)),
         *observation_reads(found.discovery, found.desired),
     ):
-        return _overview(found, transport)
+        return _with_manual_changes(found, _overview(found, transport))
 
 
 def _overview(found: FoundInstance, transport: str) -> Overview:
@@ -437,6 +439,17 @@ def _with_agent_checks(found: FoundInstance, current: Overview, observation: _Ob
     added = check_agents(found.api, found.namespace, pods).conditions(is_ready=is_ready, can_fail_over=can_fail_over)
     phase = str(Phase.DEGRADED) if is_ready and unhealthy_conditions(added) else current.phase
     return replace(current, phase=phase, conditions=(*current.conditions, *added))
+
+
+def _with_manual_changes(found: FoundInstance, current: Overview) -> Overview:
+    """Add the conditions about manual changes. An instance whose Services lead to the wrong Pods is Degraded."""
+    added = change_conditions(found.api, found.namespace, found.instance, found.owner)
+    is_misrouted = any(condition.reason == WRONG_ENDPOINTS for condition in added)
+    if not is_misrouted or current.phase != Phase.READY:
+        return replace(current, conditions=(*current.conditions, *added))
+    not_ready = Condition("Ready", Status.FALSE, WRONG_ENDPOINTS)
+    conditions = [not_ready if condition.type == not_ready.type else condition for condition in current.conditions]
+    return replace(current, phase=str(Phase.DEGRADED), conditions=(*conditions, *added))
 
 
 def _unreachable(recorded: Overview, found: FoundInstance, error: ValkeyctlError) -> Overview:

@@ -137,12 +137,17 @@ def ensure_endpoints(
 def read_endpoints(api: Api, namespace: str, instance: str) -> EndpointSlices:
     """Read the slices. Raises ApiNotFoundError without the base slice (`ensure_endpoints`), or another KubeError."""
     # Read in the reverse order of writing, so that the base slice is never newer than `-rw`.
-    rw = primary_service_name(instance)
     ro = replicas_service_name(instance)
     base = api.get(slice_path(namespace, ro))
-    listed = api.items(slice_path(namespace), {"labelSelector": f"{SERVICE_LABEL} in ({rw},{ro})"})
+    listed = list_slices(api, namespace, instance)
     names = set(slice_names(instance)) - {ro}
     return EndpointSlices(instance, base, {name: one for one in listed if (name := one["metadata"]["name"]) in names})
+
+
+def list_slices(api: Api, namespace: str, instance: str) -> list[Object]:
+    """List all slices of the `-rw` and `-ro` Services, including those of other writers. Raises KubeError."""
+    services = f"{primary_service_name(instance)},{replicas_service_name(instance)}"
+    return api.items(slice_path(namespace), {"labelSelector": f"{SERVICE_LABEL} in ({services})"})
 
 
 def changed_slices(current: EndpointSlices, service: str, endpoints: Sequence[Endpoint]) -> dict[str, Object | None]:

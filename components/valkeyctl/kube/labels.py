@@ -34,6 +34,10 @@ ZONE_LABEL = "topology.kubernetes.io/zone"
 OWNER_ANNOTATION = "valkeyctl/owner"
 #: On every object that Pulumi's Kubernetes provider writes. It forces server-side apply.
 FORCE_ANNOTATION = "pulumi.com/patchForce"
+#: On such an object: how often manual changes to it were reverted. A new value makes Pulumi update the object.
+REVERTS_ANNOTATION = "valkeyctl/reverts"
+#: On such an object: the Pulumi property paths, separated by spaces, whose changes are not reported or reverted.
+IGNORED_ANNOTATION = "valkeyctl/ignore-changes"
 #: On a PVC: `Retain` or `Delete`, which determines what happens to it when the instance is deleted.
 RECLAIM_ANNOTATION = "valkeyctl/reclaim-policy"
 #: On a PVC of an earlier `persistence` setting: the storage that replaces it. No new member may start on such a PVC.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -14,6 +15,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.api.objects import AddedMetadata, Object, annotation_of, owner_of, path_of, terminating
 from valkeyctl.kube.labels import FORCE_ANNOTATION, OWNER_ANNOTATION, REVISION_ANNOTATION
+from valkeyctl.kube.managed_fields import is_pulumi_manager
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
 
 #: The kinds in an instance that belong to no namespace.
@@ -23,11 +25,12 @@ _MAX_PARALLEL = 16
 
 @dataclass(frozen=True, order=True)
 class ObjectRef:
-    """A reference to an object that an instance will write."""
+    """A reference to an object that an instance will write. `ignored` are the user's paths in `ignore_changes`."""
 
     api_version: str
     kind: str
     name: str
+    ignored: tuple[str, ...] = dataclasses.field(default=(), compare=False)
 
 
 def foreign_objects(found: Mapping[ObjectRef, Object], owners: Collection[str]) -> dict[ObjectRef, str]:
@@ -152,7 +155,6 @@ def kind_path(api_version: str, kind: str, namespace: str, name: str | None = No
     return path_of(api_version, plural, None if kind in CLUSTER_SCOPED else namespace, name)
 
 
-_PULUMI_MANAGER_PREFIX = "pulumi-kubernetes-"
 #: The one field that a former manager keeps. If an object had no manager, the API server would add one for all fields.
 _MARK: Object = {"f:metadata": {"f:annotations": {f"f:{OWNER_ANNOTATION}": {}}}}
 
@@ -172,7 +174,7 @@ def release_fields(api: Api, namespace: str, found: Mapping[ObjectRef, Object]) 
     """
     for ref, item in sorted(found.items()):
         managers: list[Object] = item["metadata"].get("managedFields") or []
-        released = [{**entry, "fieldsV1": _MARK} if _is_pulumi_manager(entry) else entry for entry in managers]
+        released = [{**entry, "fieldsV1": _MARK} if is_pulumi_manager(entry) else entry for entry in managers]
         if released != managers and not terminating(item):
             path = kind_path(ref.api_version, ref.kind, namespace, ref.name)
             api.merge(path, {"metadata": {"managedFields": released}})
@@ -187,7 +189,7 @@ def prune_stale_managed_fields(api: Api, namespace: str, workloads: Iterable[Obj
     for workload in workloads:
         name = str(workload["metadata"]["name"])
         managers: list[Object] = workload["metadata"].get("managedFields") or []
-        full_managers = [entry for entry in managers if _is_pulumi_manager(entry) and _owns(entry, _SELECTOR)]
+        full_managers = [entry for entry in managers if is_pulumi_manager(entry) and _owns(entry, _SELECTOR)]
         previous = [str(entry["manager"]) for entry in full_managers if not _owns(entry, _REVISION)]
         if len(previous) == len(full_managers):
             continue
@@ -208,10 +210,6 @@ def _owns(manager: Object, field: Iterable[str]) -> bool:
     for key in field:
         fields = (fields or {}).get(key)
     return fields is not None
-
-
-def _is_pulumi_manager(manager: Object) -> bool:
-    return manager.get("operation") == "Apply" and str(manager.get("manager")).startswith(_PULUMI_MANAGER_PREFIX)
 
 
 #: Longer than the termination grace period of a server with a volume.

@@ -11,6 +11,7 @@ The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 an
     state of an Output, and a new one    its `future` and related methods, constructor    refusal
     unknown values                       `UNKNOWN`, `contains_unknowns`                   refusal
     inputs of a provider resource        its attributes, the `getResource` invoke         refusal
+    final options of a child resource    its parent's list `_transformations`             refusal
     all keys of the stack config         two functions of `pulumi.runtime`                refusal
 
 "The server" is `python -m pulumi.dynamic`, the process in which Pulumi runs dynamic providers. Its internals are
@@ -118,6 +119,19 @@ def read_stack_config() -> tuple[dict[str, str], frozenset[str]]:
     read_values = _internal(pulumi.runtime, "get_config_env", "read the stack config")
     read_secret_keys = _internal(pulumi.runtime, "get_config_secret_keys_env", "read the stack config")
     return read_values(), frozenset(read_secret_keys())
+
+
+def add_last_transformation(component: pulumi.Resource, transformation: pulumi.ResourceTransformation) -> None:
+    """Run `transformation` on each later child of `component`, after those of its parents and of the stack.
+
+    The resource option can only add one that runs before them. Raises PulumiCompatError.
+    """
+    inherited: Any = vars(component).get("_transformations")
+    if not isinstance(inherited, list):
+        raise PulumiCompatError(
+            "cannot determine which fields a transformation ignores", "a resource has no list `_transformations`"
+        )
+    vars(component)["_transformations"] = [*inherited, transformation]
 
 
 def exit_quietly_when_interrupted() -> None:

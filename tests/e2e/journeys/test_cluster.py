@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from tests.e2e.harness import pod_processes, probe
+from tests.e2e.harness import manual_edits, pod_processes, probe
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
@@ -125,7 +125,9 @@ def test_agents_revert_valkey_drift(deployment: Deployment[Cluster], cluster: Cl
 
 def test_up_reverts_kubernetes_drift(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
     stack, replica = deployment.stack, probe.replica_of(cluster.ready(), 0).pod
-    expected = {f"PodDisruptionBudget {INSTANCE}": "update", f"SlotAssignment {INSTANCE}": "update"}
+    kinds = ("Preflight", "PodDisruptionBudget", "NetworkPolicy", "SlotAssignment")
+    expected = {f"{kind} {INSTANCE}": "update" for kind in kinds}
+    manual_edits.append(kube, stack.namespace, f"networkpolicy/{INSTANCE}", "/spec/ingress", {})
     kube.kubectl(stack.namespace, "patch", "pdb", INSTANCE, "--type", "merge", "-p", '{"spec":{"maxUnavailable":3}}')
     as_agent = f"--as=system:serviceaccount:{stack.namespace}:{INSTANCE}-agent"
     kube.kubectl(stack.namespace, "set", "image", f"pod/{replica}", f"server={steps.MISSING_IMAGE}", as_agent)
@@ -138,6 +140,7 @@ def test_up_reverts_kubernetes_drift(deployment: Deployment[Cluster], cluster: C
     assert steps.MISSING_IMAGE not in json.dumps(cluster.pods()[replica]["spec"])
     (budget,) = kube.items("poddisruptionbudgets", stack.namespace)
     assert budget["spec"]["maxUnavailable"] == 1
+    assert manual_edits.remaining_edits(kube, stack.namespace, INSTANCE) == []
 
 
 def test_primary_is_killed(deployment: Deployment[Cluster], cluster: Cluster) -> None:

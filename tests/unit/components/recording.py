@@ -187,10 +187,13 @@ def _discard_pending_tasks(loop: asyncio.AbstractEventLoop) -> None:
 
 def _registered(request: Any) -> Registered:
     raw: dict[str, Any] = MessageToDict(request.object)
+    inputs = {key: _plain(value) for key, value in raw.items()}
+    if request.type.startswith("kubernetes:"):
+        _drop_null_annotations(inputs.get("metadata"))
     return Registered(
         type=request.type,
         name=request.name,
-        inputs={key: _plain(value) for key, value in raw.items()},
+        inputs=inputs,
         secret=frozenset(key for key, value in raw.items() if isinstance(value, dict) and SECRET in value),
         parent=_label(request.parent),
         # A provider reference has the form `<urn>::<id>`.
@@ -206,6 +209,12 @@ def _registered(request: Any) -> Registered:
             _label(urn) for one in request.propertyDependencies.values() for urn in one.urns
         ),
     )
+
+
+def _drop_null_annotations(metadata: Any) -> None:
+    """Remove the annotations without a value, as the `Check` of the Kubernetes provider does."""
+    if isinstance(metadata, dict) and isinstance(annotations := metadata.get("annotations"), dict):
+        metadata["annotations"] = {key: value for key, value in annotations.items() if value is not None}
 
 
 def _label(urn: str) -> str:

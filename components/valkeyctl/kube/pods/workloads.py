@@ -25,6 +25,7 @@ from valkeyctl.kube.labels import (
     SHARD_LABEL,
     WorkloadKind,
 )
+from valkeyctl.kube.managed_fields import ManualChange, manual_changes
 from valkeyctl.kube.pods.size import is_resizing
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
 
@@ -105,6 +106,11 @@ def storage_of(workload: Object) -> Storage:
     return Storage.from_claim_spec(templates[0]["spec"]) if templates else NO_STORAGE
 
 
+def template_changes(workload: Object) -> list[ManualChange]:
+    """Return the manual changes to a workload's Pod template. `pulumi up` reverts them before it replaces any Pod."""
+    return [change for change in manual_changes(workload) if change.is_within("spec", "template")]
+
+
 def is_outdated(pod: Object, workload: Object) -> bool:
     """Return whether the Pod has another template than its workload's current one, or an unfinished resize."""
     if is_resizing(revision_of(pod)):
@@ -113,11 +119,13 @@ def is_outdated(pod: Object, workload: Object) -> bool:
     template = template_of(workload)
     if annotation_of(pod, ONLY_COPY_ANNOTATION) != annotation_of(template, ONLY_COPY_ANNOTATION):
         return revision_of(pod) != revision_of(template)  # The controller also counts that annotation.
+    if template_changes(workload):
+        return revision_of(pod) != revision_of(template)  # A Pod that lacks only these changes is up to date.
     if kind_of(workload) is WorkloadKind.STATEFULSET:
         revision = (pod["metadata"].get("labels") or {}).get(CONTROLLER_REVISION_LABEL)
         newest = status.get("updateRevision")
         return bool(revision and newest and revision != newest)
-    # The counts also reveal a template that was edited by hand, but they lag while the Deployment replaces its Pod.
+    # The counts also reveal a transform's change to the template, but they lag while the Deployment replaces its Pod.
     settled = is_paused(workload) and is_observed(workload)
     has_only_old_pods = bool(settled and status.get("replicas") and not status.get("updatedReplicas"))
     return has_only_old_pods or revision_of(pod) != revision_of(template)

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.errors import BlockedError, MigrationRefusedError, Valk
 from valkeyctl.dataplane.model import Member, pluralize, pod_name
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
-from valkeyctl.kube.labels import agent_name, backup_name
+from valkeyctl.kube.labels import CLUSTER, agent_name, backup_name
 from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
@@ -21,6 +21,7 @@ from valkeyctl.kube.records.status import (
     read_status,
     write_finished,
 )
+from valkeyctl.kube.stray_endpoints import delete_stray_endpoints
 from valkeyctl.operations.apply.completion import Completion
 from valkeyctl.operations.apply.fallback import check_fallback, was_foreseen
 from valkeyctl.operations.apply.pause import complete_pause
@@ -342,11 +343,14 @@ def _prepare(desired: AssignmentInputs, context: UpdateContext) -> None:
 
 
 def _finish(desired: AssignmentInputs, context: UpdateContext) -> None:
-    """Record that the update is complete, and give up the passwords and node ports of the previous spec."""
+    """Record that the update is complete, and give up the previous passwords, node ports and endpoints."""
     secret_switch.finish(desired, context.api, context.engine)
     write_finished(context.api, desired.namespace, desired.instance)
     # Only now have the members stopped redirecting clients to these ports.
     release_node_ports(desired, context.api)
+    if desired.architecture != CLUSTER:
+        for service in delete_stray_endpoints(context.api, desired.namespace, desired.instance):
+            context.engine.info(f"deleted the endpoints of an added selector from Service {service}")
 
 
 def _delete_unused_code(desired: AssignmentInputs, api: Api, engine: Engine) -> None:

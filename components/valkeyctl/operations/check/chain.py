@@ -31,6 +31,7 @@ from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.session import reading_once
 from valkeyctl.operations.observe.temporary_replicas import has_leftover_copies
 from valkeyctl.operations.steps.auth import secret_distribution, secret_switch
+from valkeyctl.operations.steps.manual_changes import plan_reverts
 
 
 class Phase(Flag):
@@ -131,6 +132,7 @@ def check(change: Change) -> CheckResults | None:
         "larger_claims": storage.larger_claims(change),
         "mutations": pod_templates.find_mutations(change),
         "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),
+        "reverts": plan_reverts(change),
     }
     return CheckResults(
         inputs={key: value for key, value in observed.items() if value},

@@ -76,7 +76,7 @@ def parse_preflight(props: Props) -> PreflightInputs:
             "has_extra_copy": None,
         },
         unknown=frozenset(key for key, value in props.items() if is_unknown(value)),
-        objects=tuple(ObjectRef(o["apiVersion"], o["kind"], o["name"]) for o in props.get("objects") or ()),
+        objects=tuple(map(_object_ref, props.get("objects") or ())),
         pod_templates=_templates(known.get("pod_templates")),
         job_templates=_templates(known.get("job_templates")),
         volumes=storage_from(known.get("storage")),
@@ -85,6 +85,10 @@ def parse_preflight(props: Props) -> PreflightInputs:
         sentinel_start=SentinelStart(start["image"], _with_integers(start.get("placement"))) if start else None,
         mutations=known.get("mutations", {}),
     )
+
+
+def _object_ref(stored: Props) -> ObjectRef:
+    return ObjectRef(stored["apiVersion"], stored["kind"], stored["name"], tuple(stored.get("ignored") or ()))
 
 
 def _templates(text: str | None) -> tuple[PodTemplate, ...]:

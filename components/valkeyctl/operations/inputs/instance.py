@@ -97,6 +97,7 @@ class CheckInputs(SharedInputs, DesiredState):
         sentinel_start: None unless a temporary server must test the image of the instance's own Sentinels.
         sentinel_storage: The volumes of the instance's own Sentinels, or None if it has no Sentinels of its own.
         credentials_until_downtime: The credentials that the running servers accept, if the update has a downtime.
+        reverts: How often manual changes to each object were reverted. See `steps.manual_changes`.
         lost: Whether a refresh has found the instance lost, and so removed its objects from the state. Only the outputs
             of an instance with servers have it.
     """
@@ -117,6 +118,7 @@ class CheckInputs(SharedInputs, DesiredState):
     allow_downtime: bool = False
     credentials_until_downtime: SecretReference | None = None
     mutations: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    reverts: Mapping[str, str] = field(default_factory=dict[str, str])
     lost: bool | None = None
 
     @property

@@ -6,10 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.pods.volumes import Claim, claim_name
-from valkeyctl.kube.pods.workloads import name_of, template_of
+from valkeyctl.kube.pods.workloads import kind_of, name_of, template_changes, template_of
 from valkeyctl.operations.inputs.templates import PlannedTemplate
 from valkeyctl.operations.plan.rollout_model import Pods, rollout_pods
 
@@ -36,10 +37,12 @@ class PendingWrites:
     def applied_to(self, pods: Sequence[PodState], discovery: PodDiscovery[Any]) -> Pods:
         """Return the state that the Pods will have after these writes."""
         transformed = self.transformed(discovery)
+        edited_at = self._edited_at(discovery)
         claims = {claim.name: claim for claim in self.claims}
         result = dict(rollout_pods(pods, revision=self.revision))
         for pod in pods:
-            if pod.exists and pod.workload in transformed:
+            has_manual_change = pod.workload in edited_at and pod.created_at >= edited_at[pod.workload]
+            if pod.exists and (pod.workload in transformed or has_manual_change):
                 result[pod.member] = replace(pod, outdated=True)
             if pod.has_claim and (claim := claims.get(claim_name(pod.pod))):
                 change = VolumeChange.REPLACE_UNBOUND if claim.pending else VolumeChange.REPLACE
@@ -52,9 +55,22 @@ class PendingWrites:
         for workload in discovery.workloads() if self.templates else ():
             planned = self.templates.get(name_of(workload), PlannedTemplate())
             is_pending = planned.generation > workload["metadata"].get("generation", 0)
-            if is_pending and planned.is_transformed(template_of(workload), self.revision):
+            # A template with manual changes differs from the planned one in any case.
+            is_comparable = is_pending and not template_changes(workload)
+            if is_comparable and planned.is_transformed(template_of(workload), self.revision):
                 names.add(name_of(workload))
         return names
+
+    def _edited_at(self, discovery: PodDiscovery[Any]) -> dict[str, str]:
+        """Return, by StatefulSet, since when its new Pods get manual changes that Pulumi is about to revert.
+
+        A Deployment is paused, so it creates no Pod from a changed template.
+        """
+        return {
+            name_of(workload): min(change.time for change in changes)
+            for workload in (discovery.workloads() if self.templates else ())
+            if kind_of(workload) is WorkloadKind.STATEFULSET and (changes := template_changes(workload))
+        }
 
     def has_unknown_template(self, discovery: PodDiscovery[Any]) -> bool:
         """Return whether Pulumi could not preview the template of an existing workload."""

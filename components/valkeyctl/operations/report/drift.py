@@ -18,11 +18,13 @@ from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.api.snapshot import prefetching
+from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
 from valkeyctl.kube.records.lockout import parse_lockout
 from valkeyctl.kube.records.status import InstanceStatus, read_status
+from valkeyctl.kube.stray_endpoints import find_stray_slices
 from valkeyctl.operations.inputs.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.inputs.session import dialer_of, kube_client, read_published_state, reading_once
 from valkeyctl.operations.observe.instance import observe_pods
@@ -91,6 +93,7 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
             published = _is_published(topology.desired, api, formed=query.formed)
             is_paused = topology.desired.paused
             observation = _compare_paused(topology, api) if is_paused else _compare_running(topology, status, query)
+            stray = _describe_stray_endpoints(topology.desired, api)
     except ValkeyctlError as error:
         # All other outputs keep their last known values.
         outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])
@@ -105,7 +108,16 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         observation = replace(observation, promotion="\n".join(lines))
     if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
+    if stray:
+        observation = replace(observation, up_to_date=False, todo=(*observation.todo, *stray))
     return replace(observation, published=published)
+
+
+def _describe_stray_endpoints(desired: AssignmentInputs, api: Api) -> list[PlanLine]:
+    if desired.architecture == CLUSTER:
+        return []
+    services = find_stray_slices(api, desired.namespace, desired.instance)
+    return [PlanLine(f"delete the endpoints of an added selector from Service {service}") for service in services]
 
 
 def _reads(desired: AssignmentInputs, query: DriftQuery, api: Api) -> list[Callable[[], object]]:

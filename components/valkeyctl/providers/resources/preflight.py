@@ -13,6 +13,7 @@ from typing import Any, ClassVar, TypeVar
 import pulumi
 from pulumi import dynamic
 
+from valkeyctl.kube.managed_fields import revert_key
 from valkeyctl.kube.pods.mutations import with_mutations
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL, ClusterSection, ReplicationSection
 from valkeyctl.kube.records.serialization import decode
@@ -24,7 +25,7 @@ from valkeyctl.providers.resources.base import Connection, ProviderReference, Re
 
 T = TypeVar("T")
 #: The results of `check` that the Kubernetes objects depend on.
-OBSERVED_KEYS = ("mutations", "restricted_endpoints", "has_leftover_copies")
+OBSERVED_KEYS = ("mutations", "restricted_endpoints", "has_leftover_copies", "reverts")
 #: The fields of `DesiredState` that `Preflight` does not receive. No check reads them, and an unknown one would
 #: postpone the checks.
 _UNCHECKED_KEYS = (
@@ -100,12 +101,14 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         mutations: The values that admission replaces in the Pod templates of the workloads. See `admitted`.
         has_leftover_copies: True if an unfinished rollout has left extra copies. See `shard_size`.
         restricted_endpoints: True if the agents need OpenShift's permission to write their EndpointSlices.
+        reverts: How often manual changes to each object were reverted. See `revert_count`.
     """
 
     larger_claims: pulumi.Output[Mapping[str, str] | None]
     mutations: pulumi.Output[Mapping[str, Any] | None]
     has_leftover_copies: pulumi.Output[bool | None]
     restricted_endpoints: pulumi.Output[bool | None]
+    reverts: pulumi.Output[Mapping[str, str] | None]
 
     def __init__(
         self,
@@ -124,7 +127,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         """
         self.connection = connection
         self.args = stored_form(args)
-        self._objects: list[Mapping[str, pulumi.Input[str]]] = []
+        self._objects: list[dict[str, Any]] = []
         # Not an Output, because one unknown name would make the whole list unknown.
         self._all_objects = asyncio.Future[object]()
         props: dict[str, Any] = {
@@ -152,6 +155,22 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     def add_object(self, api_version: str, kind: str, name: pulumi.Input[str]) -> None:
         """Add a Kubernetes object that the instance writes. Call it within `collecting_objects`."""
         self._objects.append({"apiVersion": api_version, "kind": kind, "name": name})
+
+    def ignore_fields(self, kind: str, name: pulumi.Input[str], paths: Sequence[str]) -> None:
+        """Record that changes to these Pulumi property paths of an added object are not to be reverted."""
+        for entry in self._objects:
+            if (entry["kind"], entry["name"]) == (kind, name):
+                entry["ignored"] = list(paths)
+
+    def revert_count(self, kind: str, name: pulumi.Input[str]) -> pulumi.Output[str | None]:
+        """Return the value of an object's `REVERTS_ANNOTATION`, or None if it has never had a manual change."""
+
+        def count(reverts: Mapping[str, str] | None) -> pulumi.Input[str | None]:
+            if not reverts:
+                return None
+            return pulumi.Output.from_input(name).apply(lambda known: reverts.get(revert_key(kind, known)))
+
+        return _detached(self.reverts).apply(count)
 
     def claim_size(self, name: str, size: pulumi.Input[str]) -> pulumi.Output[str]:
         """Return the size with which Pulumi can create or adopt the PVC `name`: `size`, unless the PVC is larger."""

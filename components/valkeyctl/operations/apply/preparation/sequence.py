@@ -11,6 +11,7 @@ from valkeyctl.operations.check.immutable import refuse_topology_change
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.steps.auth import secret_distribution
 from valkeyctl.operations.steps.config.dry_run import dry_run_config, dry_run_sentinel_image
+from valkeyctl.operations.steps.manual_changes import release_changed_fields
 from valkeyctl.operations.steps.pause import pause_or_resume
 from valkeyctl.operations.steps.scale_in.replicas import prepare_scale_in
 from valkeyctl.operations.steps.scale_in.shards import require_shard_capacity
@@ -58,5 +59,6 @@ def prepare_update(change: Change) -> None:
     if change.new.has_servers:
         pause_or_resume(change)
         secret_distribution.release(change)
+    release_changed_fields(change)
     # This comes last, so that an update that is refused above leaves the Pods with their PodDisruptionBudget.
     objects.delete_replaced_budgets(change)

@@ -1,0 +1,17 @@
+"""Builders of objects with `managedFields`."""
+
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import FORCE_ANNOTATION
+
+PULUMI = "pulumi-kubernetes-1a2b3c4d"
+CHANGED_AT = "2026-01-02T00:00:00Z"
+
+
+def entry(manager: str, fields: Object, operation: str = "Update") -> Object:
+    """Return an entry of `managedFields`."""
+    return {"manager": manager, "operation": operation, "apiVersion": "v1", "time": CHANGED_AT, "fieldsV1": fields}
+
+
+def managed(*entries: Object) -> Object:
+    """Return an object that Pulumi's Kubernetes provider writes, and that has only these `managedFields`."""
+    return {"metadata": {"annotations": {FORCE_ANNOTATION: "true"}, "managedFields": list(entries)}}

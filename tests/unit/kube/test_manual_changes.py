@@ -1,0 +1,110 @@
+"""Which fields count as manual changes, and how they are passed to Pulumi."""
+
+import pytest
+
+from tests.unit.kube.managed_objects import PULUMI, entry, managed
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import IGNORED_ANNOTATION
+from valkeyctl.kube.managed_fields import manual_changes, with_changes_released
+
+PORT = 'k:{"port":6379,"protocol":"TCP"}'
+OTHER_PORT = 'k:{"port":80,"protocol":"TCP"}'
+SERVER = 'k:{"name":"server"}'
+LABEL: Object = {"f:metadata": {"f:labels": {"f:team": {}}}}
+SELECTOR: Object = {"f:spec": {"f:selector": {}}}
+RESTART: Object = {"f:spec": {"f:template": {"f:metadata": {"f:annotations": {"f:restartedAt": {}}}}}}
+
+
+def in_server(fields: Object) -> Object:
+    return {"f:template": {"f:spec": {"f:containers": {SERVER: fields}}}}
+
+
+DECLARED = entry(
+    PULUMI,
+    {
+        "f:data": {"f:valkey.conf": {}},
+        "f:spec": {"f:type": {}, "f:ports": {PORT: {".": {}, "f:port": {}}}, **in_server({".": {}, "f:image": {}})},
+    },
+    "Apply",
+)
+VARIABLE: Object = {"f:spec": in_server({"f:env": {".": {}, 'k:{"name":"A"}': {".": {}, "f:value": {}}}})}
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        (SELECTOR, "spec.selector"),
+        ({"f:rules": {}}, "rules"),
+        ({"f:data": {"f:extra.conf": {}}}, 'data["extra.conf"]'),
+        ({"f:spec": {"f:ports": {OTHER_PORT: {".": {}, "f:nodePort": {}}}}}, "spec.ports[port=80,protocol=TCP]"),
+        (VARIABLE, "spec.template.spec.containers[name=server].env"),
+        (RESTART, "spec.template.metadata"),
+        ({"f:spec": {"f:externalIPs": {}}}, "spec.externalIPs"),
+    ],
+)
+def test_foreign_field_is_named_with_its_manager(fields: Object, expected: str) -> None:
+    item = managed(DECLARED, entry("kubectl-edit", fields | LABEL))
+    assert [str(change) for change in manual_changes(item)] == [f"{expected} (by kubectl-edit)"]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        entry("kubectl-label", LABEL),
+        entry("lb", {"f:metadata": {"f:finalizers": {".": {}, 'v:"lb"': {}}}}),
+        entry("lb", {"f:spec": {"f:loadBalancerIP": {}, "f:ports": {PORT: {"f:nodePort": {}}}}}),
+        entry("reloader", RESTART),
+        entry("kubectl-patch", {"f:imagePullSecrets": {}, "f:secrets": {}}),
+        entry("kubectl", SELECTOR) | {"subresource": "scale"},
+        entry("argocd", {"f:spec": {"f:type": {}}}, "Apply"),
+        entry("valkeyctl", SELECTOR),
+        entry("valkeyctl-volumes", SELECTOR, "Apply"),
+        entry("pulumi-kubernetes-former", SELECTOR, "Apply"),
+    ],
+    ids=lambda other: other["manager"],
+)
+def test_rightful_field_is_no_change(other: Object) -> None:
+    assert manual_changes(managed(DECLARED, other)) == []
+
+
+def test_object_that_pulumi_does_not_write_has_no_changes() -> None:
+    assert manual_changes({"metadata": {"managedFields": [entry("kubectl-edit", SELECTOR)]}}) == []
+
+
+@pytest.mark.parametrize(
+    ("path", "fields", "is_ignored"),
+    [
+        ("spec", SELECTOR, True),
+        ("spec.selector", SELECTOR, True),
+        ('spec.selector["a.b/c"]', SELECTOR, True),
+        ("spec.type", SELECTOR, False),
+        ('data["extra.conf"]', {"f:data": {"f:extra.conf": {}}}, True),
+        ('data["extra.conf"]', {"f:data": {"f:other.conf": {}}}, False),
+        ("spec.template.spec.containers[0].env", VARIABLE, True),
+        ("spec.template.spec.containers[*].resources", VARIABLE, False),
+    ],
+)
+def test_ignored_field_is_no_change(path: str, fields: Object, *, is_ignored: bool) -> None:
+    item = managed(DECLARED, entry("kubectl-edit", fields))
+    assert (manual_changes(item, [path]) == []) is is_ignored
+    item["metadata"]["annotations"][IGNORED_ANNOTATION] = f"other {path}"
+    assert (manual_changes(item) == []) is is_ignored
+
+
+def test_only_the_changed_fields_pass_to_pulumi() -> None:
+    address: Object = {"f:spec": {"f:loadBalancerIP": {}}}
+    item = managed(
+        DECLARED,
+        entry("kubectl-edit", SELECTOR | LABEL),
+        entry("lb", address | {"f:rules": {}}, "Apply"),
+    )
+    released = with_changes_released(item)
+    assert released == [
+        DECLARED,
+        entry("pulumi-kubernetes", SELECTOR | {"f:rules": {}}),
+        entry("kept-kubectl-edit", LABEL),
+        entry("lb", address, "Apply"),
+    ]
+    # If the update is killed now, the next one finds the same fields.
+    assert [change.field for change in manual_changes(managed(*released))] == ["spec.selector", "rules"]
+    assert with_changes_released(managed(*released)) == released
