@@ -234,7 +234,8 @@ class LocalMember:
 
     @cached_property
     def _api(self) -> Api:
-        return connect(None, None)
+        # The agent's loops have deadlines, such as those of fencing, and repeat a failed request themselves.
+        return connect(None, None).without_throttle_wait()
 
 
 class PodEvents:

@@ -66,6 +66,7 @@ class FakeApi:
         seen: Each request, as (method, path).
         fault: Called with the method and path of each request. An int is returned as the error status, a float delays a
             non-watch request by that many seconds, and None has no effect.
+        throttle: Called like `fault`, but before it. A string rejects the request with 429 and that `Retry-After`.
         finalizers: Paths of objects that only get a `deletionTimestamp` when deleted.
         stranded: UIDs of Pods without a kubelet, which only a forced deletion removes.
         budget: Maps a Pod's path to the reason why its eviction is refused, or to "" to allow it.
@@ -75,12 +76,13 @@ class FakeApi:
         stalled: Whether watches stay open, but lose their events.
     """
 
-    def __init__(self) -> None:
+    def __init__(self) -> None:  # noqa: C901 - includes the methods of the request handler
         self.objects: dict[str, Object] = {}
         self.logs: dict[str, str] = {}
         self.seen: list[tuple[str, str]] = []
         self.headers: list[dict[str, str]] = []
         self.fault: Fault = lambda _method, _path: None
+        self.throttle: Callable[[str, str], str | None] = lambda _method, _path: None
         self.revoked_tokens: set[str] = set()
         self.denied_verbs: set[str] = set()
         self.finalizers: set[str] = set()
@@ -110,6 +112,9 @@ class FakeApi:
                 body = json.loads(self.rfile.read(length)) if length else None
                 api.seen.append((self.command, self.path))
                 api.headers.append({key.lower(): value for key, value in self.headers.items()})
+                if retry_after := api.throttle(self.command, self.path):
+                    self.send(429, b"Too many requests, please try again later.\n", "text/plain", retry_after)
+                    return
                 if self.command == "GET" and "watch=true" in self.path:
                     self.watch()
                     return
@@ -124,10 +129,13 @@ class FakeApi:
                 self.send_json(status, answer)
 
             def send_json(self, status: int, answer: Object) -> None:
-                self.send(status, json.dumps(answer).encode(), "application/json")
+                retry_after = str((answer.get("details") or {}).get("retryAfterSeconds", ""))
+                self.send(status, json.dumps(answer).encode(), "application/json", retry_after)
 
-            def send(self, status: int, data: bytes, content_type: str) -> None:
+            def send(self, status: int, data: bytes, content_type: str, retry_after: str = "") -> None:
                 self.send_response(status)
+                if retry_after:
+                    self.send_header("Retry-After", retry_after)
                 self.send_header("Content-Type", content_type)
                 self.send_header("Content-Length", str(len(data)))
                 self.end_headers()
@@ -334,7 +342,8 @@ class FakeApi:
         if refusal and path in self.objects:
             status = self._status(429, "Cannot evict pod as it would violate the pod's disruption budget.")[1]
             cause = {"reason": "DisruptionBudget", "message": refusal}
-            return 429, {**status, "reason": "TooManyRequests", "details": {"causes": [cause]}}
+            # The real server sets the delay only while the budget's status is out of date.
+            return 429, {**status, "reason": "TooManyRequests", "details": {"causes": [cause], "retryAfterSeconds": 10}}
         options: Object = body.get("deleteOptions") or {}
         return self._serve_object("GET" if options.get("dryRun") else "DELETE", path, options)
 

@@ -7,7 +7,7 @@ import hashlib
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 
 GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
@@ -81,12 +81,16 @@ class Session:
 
 
 class ForwardServer:
-    """A loopback server that passes each session to `behave`, or rejects the handshake with `status` if it is None."""
+    """A loopback server that passes each session to `behave`, or rejects the handshake with `status` if it is None.
+
+    Each status in `rejections` first rejects one handshake.
+    """
 
     def __init__(
         self, behave: Callable[[Session], None] | None, *, status: str = "", tls: ssl.SSLContext | None = None
     ) -> None:
         self.sessions: list[Session] = []
+        self.rejections: list[str] = []
         self._behave, self._status, self._tls = behave, status, tls
         self._listener = socket.create_server(("127.0.0.1", 0))
         threading.Thread(target=self._accept, daemon=True).start()
@@ -122,9 +126,10 @@ class ForwardServer:
             request += chunk
         first, *lines = request.decode().split("\r\n")
         headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines if line)}
-        if self._behave is None:
+        if self._behave is None or self.rejections:
+            status = self.rejections.pop() if self.rejections else self._status
             body = b'{"message": "no, you may not"}'
-            response = f"HTTP/1.1 {self._status}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
+            response = f"HTTP/1.1 {status}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
             connection.sendall(response)
             connection.close()
             return
@@ -151,7 +156,7 @@ def echo(session: Session) -> None:
 
 
 @contextmanager
-def serving(*args: object, **kwargs: object) -> Iterator[ForwardServer]:
+def serving(*args: object, **kwargs: object) -> Generator[ForwardServer]:
     server = ForwardServer(*args, **kwargs)  # type: ignore[arg-type]
     try:
         yield server

@@ -25,12 +25,14 @@ from valkeyctl.kube.api.errors import (
     ApiForbiddenError,
     ApiInvalidError,
     ApiNotFoundError,
+    ApiThrottledError,
     ApiUnreachableError,
     KubeError,
 )
 from valkeyctl.kube.api.kubeconfig import ApiTarget, resolve
 from valkeyctl.kube.api.objects import AddedMetadata, Object, with_added
 from valkeyctl.kube.api.snapshot import Snapshot
+from valkeyctl.kube.api.throttling import THROTTLE_WAIT_S, repeat_while_throttled, retry_after_s
 from valkeyctl.kube.labels import MANAGER
 
 CONNECT_TIMEOUT_S = 5.0
@@ -99,9 +101,12 @@ class Lister(Protocol):
 class Api:
     """A thread-safe client for one API server and one user, with pooled connections.
 
-    A read that raises ApiUnreachableError or ApiBusyError is retried for `retry_s` seconds. Writes are not retried,
-    except once after a 401 if the credentials can be refreshed. With `retry_s` 0, requests fail immediately for a short
-    time after the server was unreachable, so that the timeouts of consecutive callers do not add up.
+    A throttled request, which the server has not executed, is repeated for `throttle_wait_s` seconds. A read that
+    raises ApiUnreachableError, ApiBusyError or ApiThrottledError is retried for `retry_s` seconds. Writes are not
+    retried, except once after a 401 if the credentials can be refreshed.
+
+    The timeouts of consecutive callers do not add up. With `retry_s` 0, requests fail immediately for a short time
+    after the server was unreachable. Once a request was throttled for its whole wait, none waits until one is admitted.
 
     All request methods raise the errors in `kube.api.errors`.
 
@@ -113,6 +118,7 @@ class Api:
     def __init__(self, target: ApiTarget, *, connection: ApiConnection | None = None) -> None:
         self.target = target
         self.retry_s = 0.0
+        self.throttle_wait_s = THROTTLE_WAIT_S
         self.connection = connection or ApiConnection(target)
         self.request_timeout_s: float | None = None
         self.added_metadata: AddedMetadata | None = None
@@ -125,9 +131,18 @@ class Api:
         return api
 
     def with_timeout(self, timeout_s: float) -> Api:
-        """Return a client that shares these connections, never fails fast, and times out after `timeout_s` seconds."""
-        api = self.with_retries(_NO_RETRY_S)
+        """Return a client that shares these connections, never fails fast, and times out after `timeout_s` seconds.
+
+        It does not repeat a throttled request, so that the timeout also limits the whole call.
+        """
+        api = self.with_retries(_NO_RETRY_S).without_throttle_wait()
         api.request_timeout_s = timeout_s
+        return api
+
+    def without_throttle_wait(self) -> Api:
+        """Return a client that shares these connections, for a caller that has a deadline or repeats its requests."""
+        api = copy(self)
+        api.throttle_wait_s = 0.0
         return api
 
     def with_metadata(self, added: AddedMetadata | None) -> Api:
@@ -198,6 +213,12 @@ class Api:
         """Apply a JSON merge patch (RFC 7396) to an object."""
         return self._send("PATCH", path, patch, "application/merge-patch+json")
 
+    def merge_lease(self, path: str, patch: Object) -> Object:
+        """Apply a JSON merge patch to a Lease that its holder keeps renewing, within `LEASE_PATCH_TIMEOUT_S`."""
+        api = self.with_timeout(LEASE_PATCH_TIMEOUT_S)
+        api.throttle_wait_s = self.throttle_wait_s
+        return api.merge(path, patch)
+
     def merge_by_name(self, path: str, patch: Object) -> Object:
         """Apply a strategic merge patch, which merges list items such as containers by their names."""
         return self._send("PATCH", path, patch, "application/strategic-merge-patch+json")
@@ -261,7 +282,7 @@ class Api:
         for _ in Poll("the API server", self.retry_s, _RETRY_INTERVAL_S):
             try:
                 return self._request("GET", url, None, {"Accept": accept})
-            except (ApiUnreachableError, ApiBusyError) as error:
+            except (ApiUnreachableError, ApiBusyError, ApiThrottledError) as error:
                 failures.append(error)
         raise failures[-1]
 
@@ -297,6 +318,20 @@ class Api:
         *,
         streamed: urllib3.Timeout | None = None,
     ) -> urllib3.BaseHTTPResponse:
+        """Return the first response that does not throttle the request. Raises ApiThrottledError if none comes."""
+        wait_s = 0.0 if self.connection.is_starved else self.throttle_wait_s
+        try:
+            response = repeat_while_throttled(partial(self._attempt, method, path, body, headers, streamed), wait_s)
+        except ApiThrottledError:
+            if wait_s:
+                self.connection.is_starved = True
+            raise
+        self.connection.is_starved = False
+        return response
+
+    def _attempt(
+        self, method: str, path: str, body: Object | None, headers: dict[str, str], streamed: urllib3.Timeout | None
+    ) -> urllib3.BaseHTTPResponse:
         if self.retry_s <= 0:
             self.connection.fail_fast()
         credential = self.connection.credentials.current()
@@ -306,7 +341,7 @@ class Api:
             request_headers["Authorization"] = credential.authorization
         timeout = streamed or self._timeout()
         try:
-            return self.connection.connections(credential).request(
+            response = self.connection.connections(credential).request(
                 method,
                 self.target.server + path,
                 body=None if body is None else json.dumps(body).encode(),
@@ -316,11 +351,25 @@ class Api:
                 retries=False,
                 redirect=False,
             )
+            self._raise_if_throttled(method, path, response)
         except urllib3.exceptions.HTTPError as error:
             unreachable = _unreachable(self.target, error, timeout)
             if self.request_timeout_s is None:  # A short timeout does not prove that other requests would fail.
                 self.connection.mark_unreachable(unreachable)
             raise unreachable from error
+        return response
+
+    def _raise_if_throttled(self, method: str, path: str, response: urllib3.BaseHTTPResponse) -> None:
+        delay_s = retry_after_s(response.status, response.headers)
+        if delay_s is None:
+            return
+        # A refused eviction has `Retry-After` too, while the controller has not yet processed the budget.
+        if any(cause.get("reason") == "DisruptionBudget" for cause in _causes_of(response)):
+            return
+        raise ApiThrottledError(self._describe(method, path), cause=_message_of(response), retry_after_s=delay_s)
+
+    def _describe(self, method: str, path: str) -> str:
+        return f"{method} {path.partition('?')[0]} ({self.target.origin})"
 
     def _timeout(self) -> urllib3.Timeout:
         if self.request_timeout_s is not None:
@@ -328,16 +377,6 @@ class Api:
         return urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=READ_TIMEOUT_S)
 
     def _response_error(self, method: str, path: str, response: urllib3.BaseHTTPResponse) -> ApiError:
-        try:
-            status: dict[str, Any] = json.loads(response.data)
-        except ValueError:
-            status = {}
-        reason = str(status.get("reason") or "")
-        message = str(status.get("message") or response.data[:200].decode(errors="replace") or reason)
-        # For a rejected eviction, only the causes name the PodDisruptionBudget.
-        causes = (status.get("details") or {}).get("causes") or [] if response.status == 429 else []
-        message += "".join(f" {cause.get('message')}" for cause in causes if cause.get("message"))
-        request = f"{method} {path.partition('?')[0]} ({self.target.origin})"
         code = response.status
         kinds: dict[int, type[ApiError]] = {
             400: ApiInvalidError,
@@ -351,7 +390,27 @@ class Api:
         kind = kinds.get(code, ApiBusyError if code >= 500 else ApiError)
         remedies = _POD_REMEDIES if self.target.in_pod else _USER_REMEDIES
         outcome = "was not authenticated" if code == 401 else "failed"
-        return kind(f"{request} {outcome}", cause=message, remedy=remedies.get(code, ""), status=code)
+        what = f"{self._describe(method, path)} {outcome}"
+        return kind(what, cause=_message_of(response), remedy=remedies.get(code, ""), status=code)
+
+
+def _status_of(response: urllib3.BaseHTTPResponse) -> Object:
+    """Return the Status object in an error response, or an empty one if the body is not JSON."""
+    try:
+        return json.loads(response.data)
+    except ValueError:
+        return {}
+
+
+def _causes_of(response: urllib3.BaseHTTPResponse) -> list[Object]:
+    return (_status_of(response).get("details") or {}).get("causes") or []
+
+
+def _message_of(response: urllib3.BaseHTTPResponse) -> str:
+    message = str(_status_of(response).get("message") or response.data[:200].decode(errors="replace").strip())
+    # For a rejected eviction, only the causes name the PodDisruptionBudget.
+    causes = _causes_of(response) if response.status == 429 else []
+    return message + "".join(f" {cause.get('message')}" for cause in causes if cause.get("message"))
 
 
 def cause_of(error: Exception) -> str:

@@ -31,10 +31,15 @@ _COLLECTION = re.compile(r"[^?]*?/namespaces/[^/?]+/[^/?]+")
 
 
 class ApiConnection:
-    """The state shared by all requests to one API server: credentials, connection pool and fail-fast state."""
+    """The state shared by all requests to one API server: credentials, connection pool and fail-fast state.
+
+    Attributes:
+        is_starved: Whether a request was throttled for its whole wait, and none has been admitted since.
+    """
 
     def __init__(self, target: ApiTarget) -> None:
         self.credentials = credentials_of(target)
+        self.is_starved = False
         self._target = target
         self._lock = threading.Lock()
         self._pool: urllib3.PoolManager | None = None

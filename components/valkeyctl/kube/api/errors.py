@@ -43,6 +43,22 @@ class ApiBusyError(ApiError):
     """The API server cannot serve the request at the moment."""
 
 
+class ApiThrottledError(KubeError):
+    """The API server rejected a request unexecuted, and asks for `retry_after_s` seconds before the next attempt.
+
+    It is not an ApiError, because the response is no result of the request.
+    """
+
+    def __init__(self, request: str, *, cause: str, retry_after_s: float) -> None:
+        super().__init__(
+            f"{request} failed, because the cluster throttles this user's requests",
+            cause=cause,
+            remedy="Try again when the API server is less busy, or ask the cluster's administrator for a larger share "
+            "in API Priority and Fairness.",
+        )
+        self.retry_after_s = retry_after_s
+
+
 class ApiUnreachableError(KubeError):
     """The API server did not respond, or its response cannot be trusted or parsed."""
 

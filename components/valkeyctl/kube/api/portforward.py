@@ -28,8 +28,9 @@ from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDia
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.kube.api.client import Api, cause_of
 from valkeyctl.kube.api.connection import proxy_of
-from valkeyctl.kube.api.errors import KubeconfigError, KubeError
+from valkeyctl.kube.api.errors import ApiThrottledError, KubeconfigError, KubeError
 from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.api.throttling import repeat_while_throttled, retry_after_s
 
 PROTOCOL = "v4.channel.k8s.io"
 _DATA = 0
@@ -167,10 +168,19 @@ class TlsStream(SSLTransport):
 def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float) -> Tunnel:
     """Open a port-forward to `port` of `pod`. If nothing listens there, only the first read fails.
 
+    A throttled request is repeated for `timeout_s` seconds, because the caller has a deadline and its own retries.
+
     Raises:
         TimeoutError: The API server did not respond within `timeout_s` seconds.
         TunnelError: The API server is unreachable or rejected the request.
     """
+    try:
+        return repeat_while_throttled(lambda: _request_tunnel(api, namespace, pod, port, timeout_s), timeout_s)
+    except ApiThrottledError as error:
+        raise TunnelError(error.problem) from error
+
+
+def _request_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float) -> Tunnel:
     stream, authorization = _connect_to_api_server(api, timeout_s)
     headers = [*([("Authorization", authorization)] if authorization else []), *api.target.impersonation_headers]
     options: dict[str, Any] = {"suppress_origin": True, "subprotocols": [PROTOCOL], "timeout": timeout_s}
@@ -184,6 +194,8 @@ def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float)
     except websocket.WebSocketTimeoutException as error:
         raise TimeoutError(f"{_ERROR_PREFIX}: timed out after {timeout_s:.1f} s") from error
     except websocket.WebSocketBadStatusException as error:
+        if delay_s := retry_after_s(error.status_code, error.resp_headers or {}):
+            raise ApiThrottledError(_ERROR_PREFIX, cause=_describe_rejection(error), retry_after_s=delay_s) from error
         raise TunnelError(f"{_ERROR_PREFIX}: {_describe_rejection(error)}") from error
     except websocket.WebSocketException as error:
         raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Self
 
 from valkeyctl.kube.api.client import Api, ResponseStream
-from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiUnreachableError, KubeError
+from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiThrottledError, ApiUnreachableError, KubeError
 from valkeyctl.kube.api.objects import Object
 
 #: The range of a watch request's duration in seconds. Randomized so that agents do not all reconnect at once.
@@ -49,7 +49,7 @@ class Watch(ABC):
         backoff_s: tuple[float, float] = WATCH_BACKOFF_S,
         access_pending: bool = False,
     ) -> None:
-        self._api = api
+        self._api = api.without_throttle_wait()  # `stop` can interrupt the backoff, but not that wait.
         self._collection = collection
         self._name = name
         self._selector = selector
@@ -135,7 +135,10 @@ class Watch(ABC):
             return FORBIDDEN_BACKOFF_S
         first, longest = self._backoff_range_s
         delay: float = min(longest, first * 2 ** min(self._failures - 1, 10))
-        return delay * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
+        delay *= random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
+        if isinstance(error, ApiThrottledError):
+            return max(delay, min(error.retry_after_s, longest))
+        return delay
 
     @abstractmethod
     def _accepted(self) -> None:

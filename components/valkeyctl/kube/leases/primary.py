@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.model import Member, member_of_host, pod_name
-from valkeyctl.kube.api.client import LEASE_PATCH_TIMEOUT_S, Api
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, timestamp
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REPLICA, instance_labels, primary_lease_name
@@ -253,7 +253,7 @@ def _with_annotations(lease: PrimaryLease, changes: Mapping[str, str | None]) ->
 def _annotate(api: Api, namespace: str, instance: str, name: str, value: str | None) -> None:
     path = primary_lease_path(namespace, instance)
     if annotation_of(api.get(path), name) != (value or ""):
-        api.with_timeout(LEASE_PATCH_TIMEOUT_S).merge(path, {"metadata": {"annotations": {name: value}}})
+        api.merge_lease(path, {"metadata": {"annotations": {name: value}}})
 
 
 def _parse_identity(identity: str, instance: str) -> HolderIdentity | None:

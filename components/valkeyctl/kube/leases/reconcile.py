@@ -21,7 +21,7 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.dataplane.operation import SILENT, Operation
-from valkeyctl.kube.api.client import LEASE_PATCH_TIMEOUT_S, Api
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, KubeError, LeaseHeldError
 from valkeyctl.kube.api.objects import Object, age_s, annotation_of, path_of, timestamp
 from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
@@ -233,7 +233,7 @@ def acquire(
                 return Lease(api, claim, body, sent_at)
             if is_held_by_agent(current) and _requester_of(current) != claim.holder.identity:
                 request_patch = {"metadata": {"annotations": {RELEASE_REQUEST_ANNOTATION: claim.holder.identity}}}
-                requested = api.with_timeout(LEASE_PATCH_TIMEOUT_S).merge(claim.path, request_patch)
+                requested = api.merge_lease(claim.path, request_patch)
                 observer.record_own_write(current, requested)
         except ApiConflictError:
             continue  # Another process wrote first. Read the Lease again.

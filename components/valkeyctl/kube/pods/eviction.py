@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
+from valkeyctl.dataplane.wait import CLOCK
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiNotFoundError
+from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiNotFoundError, ApiThrottledError
 from valkeyctl.kube.api.objects import Object, path_of
+
+#: The longest delay that the API server itself requests. A gateway in front of it could request any.
+_MAX_RETRY_AFTER_S = 32.0
 
 
 def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False) -> str:
@@ -14,6 +18,9 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False
 
     Returns "" if the eviction was accepted or the Pod is already gone. Otherwise returns the API server's reason for
     refusing it for now. Raises ApiForbiddenError without `create` on `pods/eviction`, or another KubeError.
+
+    A throttled eviction counts as refused, after the delay that the API server requests. It is not repeated here,
+    because the Pod may meanwhile have become a primary or the last good copy.
     """
     body: Object = {
         "apiVersion": "policy/v1",
@@ -22,9 +29,12 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False
         "deleteOptions": {"preconditions": {"uid": uid}, **({"dryRun": ["All"]} if dry_run else {})},
     }
     try:
-        api.create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
+        api.without_throttle_wait().create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
     except (ApiNotFoundError, ApiConflictError):
         return ""  # The Pod is gone or has been replaced.
+    except ApiThrottledError as error:
+        CLOCK.sleep(min(error.retry_after_s, _MAX_RETRY_AFTER_S))
+        return error.problem
     except ApiBusyError as error:
         if error.status != HTTPStatus.TOO_MANY_REQUESTS:
             raise

@@ -111,7 +111,7 @@ class GroupLoop(Routing):
         self.mode.last_primary = primary.ordinal
         with suppress(KubeError):
             if (endpoint := group.discovery().get(primary)) is not None:
-                route_writes(group.api, group.ref.namespace, group.ref.instance, endpoint)
+                route_writes(group.api.without_throttle_wait(), group.ref.namespace, group.ref.instance, endpoint)
         CLOCK.sleep(IDLE_PROXY_S)
 
     def on_primary_changed(self, primary: Member) -> None:

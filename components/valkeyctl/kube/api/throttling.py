@@ -1,0 +1,48 @@
+"""Requests that the API server rejects with 429 and `Retry-After`, as API Priority and Fairness does under load.
+
+Such a request was not executed, so even a write can be repeated. client-go does the same in `rest/with_retry.go`.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from typing import TypeVar
+
+from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.errors import ApiThrottledError
+
+T = TypeVar("T")
+
+#: Seconds for which a throttled request is repeated. The API server raises `Retry-After` from 1 to at most 32 seconds.
+THROTTLE_WAIT_S = 120.0
+#: The range of a random factor on `Retry-After`. Without it, requests that were rejected together would collide again.
+_JITTER = (1.0, 1.5)
+
+
+def retry_after_s(status: int, headers: Mapping[str, str]) -> float | None:
+    """Return the seconds to wait, at least one, or None if the response does not throttle.
+
+    As in client-go, a date is not accepted. `headers` must accept a name in lower case.
+    """
+    value = headers.get("retry-after", "")
+    if status != HTTPStatus.TOO_MANY_REQUESTS or not value.isdecimal():
+        return None
+    return max(1.0, float(value))
+
+
+def repeat_while_throttled(send: Callable[[], T], wait_s: float) -> T:
+    """Return the result of `send`, which is repeated for up to `wait_s` seconds while it raises ApiThrottledError.
+
+    Raises the last ApiThrottledError after that time, and any other error at once.
+    """
+    rejections: list[ApiThrottledError] = []
+    poll = Poll("the API server to admit a request", wait_s, interval_s=0.0)
+    for _ in poll:
+        try:
+            return send()
+        except ApiThrottledError as error:
+            rejections.append(error)
+            poll.interval_s = error.retry_after_s * random.uniform(*_JITTER)  # noqa: S311 - jitter, not cryptography
+    raise rejections[-1]
