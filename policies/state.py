@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -19,6 +18,7 @@ from typing import Any
 
 import yaml
 
+from . import spawn
 from .model import Resource, StackName
 from .parsing import as_str, at
 
@@ -70,18 +70,13 @@ class PreviousState:
         if self._stack is None:
             raise StateUnavailableError(Reason.NO_STACK, "Pulumi did not pass the name of the stack")
         try:
-            process = subprocess.run(
+            process = spawn.run(
                 [*self._command, "stack", "export", "--stack", str(self._stack), "--non-interactive"],
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                encoding="utf-8",
-                errors="replace",
-                cwd=export_directory(self._stack.project, os.environ),
-                env={**os.environ, "PULUMI_SKIP_UPDATE_CHECK": "true"},
-                timeout=_EXPORT_TIMEOUT_S,
-                check=False,
+                {**os.environ, "PULUMI_SKIP_UPDATE_CHECK": "true"},
+                timeout_s=_EXPORT_TIMEOUT_S,
+                directory=export_directory(self._stack.project, os.environ),
             )
-        except (OSError, subprocess.TimeoutExpired) as error:
+        except OSError as error:
             raise StateUnavailableError(Reason.EXPORT_FAILED, str(error)) from error
         if process.returncode:
             cause = f"`pulumi stack export` exited with code {process.returncode}: {process.stderr.strip()}"

@@ -20,6 +20,7 @@ from io import BufferedReader
 from pathlib import Path
 from typing import IO, Protocol, cast
 
+from valkeyctl import spawn
 from valkeyctl.backup.names import AZURE_KEY, GCS_KEY, KEY_ID_VARIABLE, SECRET_KEY_VARIABLE
 from valkeyctl.backup.report import PermanentError, Throttle
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -396,9 +397,7 @@ class BucketStorage:
         arguments = [self._rclone, *command, f":{self._service.backend}:{self._root}/{path}".rstrip("/")]
         with tempfile.TemporaryFile() as log:
             try:
-                process = subprocess.Popen(
-                    arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=self._environment
-                )
+                process = spawn.start(arguments, self._environment, stdin=subprocess.PIPE, stderr=log)
             except OSError as error:
                 raise StorageError(what, cause=f"cannot run {self._rclone}: {error.strerror}") from error
             try:

@@ -10,13 +10,13 @@ import datetime
 import json
 import os
 import ssl
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from valkeyctl import spawn
 from valkeyctl.kube.api.errors import KubeconfigError
 from valkeyctl.kube.api.kubeconfig import ApiTarget, data_of, file_of
 
@@ -120,19 +120,11 @@ def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
     arguments = [str(argument) for argument in spec.get("args") or []]
     where = f"{target.origin}: credential plugin '{command}'"
     try:
-        result = subprocess.run(
-            [str(program), *arguments],
-            env=_plugin_environment(target, spec),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=EXEC_TIMEOUT_S,
-            check=False,
-        )
+        result = spawn.run([str(program), *arguments], _plugin_environment(target, spec), timeout_s=EXEC_TIMEOUT_S)
     except FileNotFoundError as error:
         hint = str(spec.get("installHint") or "").strip()
         raise KubeconfigError(f"{where} is not installed", remedy=hint) from error
-    except subprocess.TimeoutExpired:
+    except TimeoutError:
         raise KubeconfigError(
             f"{where} timed out after {EXEC_TIMEOUT_S:g} s", remedy="If it waits for a login, run kubectl first."
         ) from None
