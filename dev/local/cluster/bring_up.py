@@ -11,6 +11,7 @@ from .. import environment, packages, paths
 from ..errors import LocalError
 from ..images import Image
 from ..progress import Progress
+from ..toolchain import host_tools
 from ..tools import Tools
 from . import desired, faults, health, kernel_modules, kubeconfigs, network, pki, preflight, store, teardown
 from .api import ApiError
@@ -172,7 +173,7 @@ def _run_parallel(action: Callable[[_T], None], items: list[_T]) -> None:
 
 
 def _desired_state(cluster: Cluster, tools: Tools, images: list[Image], progress: Progress) -> Desired:
-    containerd = shutil.which("containerd", path=packages.SYSTEM_PATH)
+    containerd = host_tools.selected_containerd() or shutil.which("containerd", path=packages.SYSTEM_PATH)
     cni_folder = packages.cni_folder()
     if containerd is None or cni_folder is None:
         raise LocalError(

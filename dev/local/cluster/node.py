@@ -108,7 +108,11 @@ def services(layout: Layout, node: Node, tools: Tools, containerd: Path) -> tupl
 
 
 def containerd_service(containerd: Path, config: Path) -> Service:
-    return _service("containerd", containerd, ["--config", str(config)])
+    """Return the service of containerd, which finds the shim of its own version first on PATH."""
+    variables = environment()
+    if str(containerd.parent) not in variables["PATH"].split(":"):
+        variables["PATH"] = f"{containerd.parent}:{variables['PATH']}"
+    return replace(_service("containerd", containerd, ["--config", str(config)]), environment=variables)
 
 
 def containerd_config(sandbox_image: str, cni_folder: Path, cni_config: Path) -> str:

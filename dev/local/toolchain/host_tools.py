@@ -15,6 +15,8 @@ from .recipes import KUBERNETES_VERSION
 
 Version = tuple[int, ...]
 KUBERNETES_VARIABLE = "LOCAL_KUBERNETES_BIN"
+CONTAINERD_VARIABLE = "LOCAL_CONTAINERD_BIN"
+_CONTAINERD_PROGRAMS = ("containerd", "containerd-shim-runc-v2")
 _PROBE_TIMEOUT_S = 20
 _KUBE_MINOR = int(KUBERNETES_VERSION.split(".")[1])
 
@@ -88,6 +90,23 @@ def selected_kubernetes() -> dict[str, Path]:
             fix="correct or unset the variable",
         )
     return found
+
+
+def selected_containerd() -> Path | None:
+    """Return the containerd in the directory that `LOCAL_CONTAINERD_BIN` names, or None if the variable is not set.
+
+    Raises BuildError if containerd or its shim is missing there, because the host's would then run unnoticed.
+    """
+    folder = os.environ.get(CONTAINERD_VARIABLE)
+    if not folder:
+        return None
+    if missing := [name for name in _CONTAINERD_PROGRAMS if not os.access(Path(folder, name), os.X_OK)]:
+        raise BuildError(
+            f"cannot use {CONTAINERD_VARIABLE}",
+            cause=f"{folder} lacks {' and '.join(missing)}",
+            fix="correct or unset the variable",
+        )
+    return Path(folder, "containerd").absolute()
 
 
 def program_on_path(name: str) -> Path | None:

@@ -4,6 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from dev.local.cluster.node import containerd_service
+from dev.local.errors import BuildError
 from dev.local.toolchain import host_tools
 from dev.local.toolchain.host_tools import ToolRequirement, version_in
 
@@ -71,3 +73,16 @@ def test_programs_in_the_tool_cache_are_ignored(tmp_path: Path, folder: Path, mo
     assert host_tools.find(host_tools.PULUMI) is None
     path = program(folder / "pulumi", "v3.273.1")
     assert host_tools.find(host_tools.PULUMI) == path
+
+
+def test_selected_containerd_runs_with_its_own_shim(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("LOCAL_CONTAINERD_BIN", raising=False)
+    assert host_tools.selected_containerd() is None
+    monkeypatch.setenv("LOCAL_CONTAINERD_BIN", str(tmp_path))
+    containerd = program(tmp_path / "containerd", "")
+    with pytest.raises(BuildError, match="lacks containerd-shim-runc-v2"):
+        host_tools.selected_containerd()
+    program(tmp_path / "containerd-shim-runc-v2", "")
+    assert host_tools.selected_containerd() == containerd
+    service = containerd_service(containerd, tmp_path / "containerd.toml")
+    assert service.environment["PATH"].startswith(f"{tmp_path}:")
