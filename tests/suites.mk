@@ -71,6 +71,17 @@ local-cluster: venv  ## create or repair the local Kubernetes cluster, without d
 test-unit:
 	$(PYTEST) -n 3 --dist loadfile -m 'not slow' tests/unit
 
+# The unit tests of what runs on a deployer's machine, which also have to pass on macOS.
+PORTABLE_TESTS := $(addprefix tests/unit/,cli components dataplane kube operations policies providers settings test_spawn.py) \
+  $(addprefix tests/unit/local/,test_context.py test_host_tools.py test_plugin.py)
+# In this order: three that run the containers' scripts, and those that need /proc, /dev/full and the address 127.0.0.2.
+LINUX_ONLY_TESTS := components/manifests/test_code.py components/test_memory_script.py components/test_sentinel_tls.py \
+  dataplane/test_key_file.py cli/test_collect.py::test_output_write_error_has_no_traceback operations/test_egress_watch.py
+
+.PHONY: test-portable
+test-portable: venv
+	$(PYTEST) -n 3 --dist loadfile -m 'not slow' $(PORTABLE_TESTS) $(addprefix --deselect=tests/unit/,$(LINUX_ONLY_TESTS))
+
 test-core:
 	TEST_NEWEST_ONLY=1 $(PYTEST) -n 4 --dist worksteal -m 'core and not slow' tests/integration tests/dataplane tests/agent
 

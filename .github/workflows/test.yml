@@ -72,6 +72,18 @@ jobs:
       - if: failure()
         run: kubectl --namespace valkey describe pods
 
+  # The unit tests of the code that runs on a deployer's machine. They need no cluster and no root.
+  # The agent, the containers' scripts and the local cluster run only on Linux. This job has not run yet.
+  macos:
+    if: github.event_name != 'schedule'
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - run: make test-portable
+
   # The other jobs use the versions in constraints.txt, and this one tests the newest SDKs, which the library accepts.
   newest-sdk:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
