@@ -60,6 +60,35 @@ def test_readme_config_deploys_every_topology() -> None:
     assert len(program.of("SentinelMonitor")) == 1
 
 
+def resources_of(**spec: Any) -> int:
+    """Return the number of Pulumi resources of an instance, without those that it shares with its stack."""
+    program = record_config({"valkey:instances": {"sessions": spec}})
+    assert len(program.of("Provider")) == len(program.of("Namespace")) == 1
+    return len(program.resources) - 2
+
+
+def test_readme_counts_the_resources_of_an_instance() -> None:
+    cluster = resources_of(architecture="cluster")
+    failover = resources_of(architecture="failover")
+    replica = resources_of(architecture="replica")
+    per_shard = resources_of(architecture="cluster", shards=4) - cluster
+    per_pod = (resources_of(architecture="cluster", persistence={"size": "1Gi"}) - cluster) / 9
+    readme = " ".join((CHECKOUT / "README.md").read_text().split())
+    assert f"{cluster} Pulumi resources as a `cluster`, {failover} as `failover` and {replica} as `replica`" in readme
+    assert f"Each further shard adds {per_shard}, and `persistence` adds {per_pod:g} per Pod" in readme
+
+
+def test_spec_for_a_redis_failover_is_valid_with_a_source_without_password() -> None:
+    page = "docs/how-to/move-from-an-operator.md"
+    spec = yaml.safe_load(code_block(page, "Keep the defaults of a RedisFailover", "yaml"))
+    spec["bootstrap"] = {"source": {"host": "rfrm-shop.shop.svc", "follow": True}}
+    program = record_config({"valkey:instances": {"sessions": spec}})
+    users = {
+        one.inputs["spec"]["template"]["spec"]["securityContext"]["runAsUser"] for one in program.of("StatefulSet")
+    }
+    assert users == {1000}
+
+
 @pytest.mark.parametrize(
     ("use", "volumes", "has_backup"), [("cache", 0, False), ("queue", 3, False), ("store", 3, True)]
 )
