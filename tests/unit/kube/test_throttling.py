@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,7 @@ from tests.unit.clock import Clock
 from tests.unit.kube.fake_api import FakeApi, kubeconfig_for
 from tests.unit.kube.pod_builders import PODS, pod
 from tests.unit.kube.websocket_server import echo, read_exactly, serving
+from valkeyctl.agent import local_member
 from valkeyctl.dataplane import wait
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import ApiBusyError, ApiThrottledError, KubeError
@@ -113,6 +115,15 @@ def test_request_with_a_deadline_does_not_wait(api: Api, fake: FakeApi, clock: C
         api.without_throttle_wait().merge_lease(PATH, {})
     assert clock.now == 0
     assert api.get(PATH)
+
+
+def test_agent_does_not_wait(api: Api, fake: FakeApi, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(local_member, "connect", Mock(return_value=api))
+    member = local_member.LocalMember.__new__(local_member.LocalMember)  # Its client needs no server and no files.
+    throttle_next(fake, "1")
+    with pytest.raises(ApiThrottledError):
+        member.api().find(PATH)
+    assert clock.now == 0
 
 
 def test_refused_eviction_returns_at_once_despite_retry_after(api: Api, fake: FakeApi, clock: Clock) -> None:
