@@ -33,7 +33,7 @@ from valkeyctl.cli.memory import (
     read_pod_warnings,
     sentinel_memory_conditions,
 )
-from valkeyctl.cli.placement import eviction_commands, partition_advice, with_remedy
+from valkeyctl.cli.placement import eviction_commands, partition_advice, partition_warning, with_remedy
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
@@ -568,6 +568,9 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
     )
     pods, zones = _with_nodes(discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(access)])
     placement = placement_of(api, pods, known_zones=_known_zones(found, zones))
+    advice = partition_advice(observed.view, placement, uses_lease=uses_lease)
+    if not advice and observed.report.phase is Phase.READY and observed.view.primaries:
+        advice = partition_warning(desired, observed.view.primaries[0].member, placement)
     return _Observation(
         observed.report,
         pods,
@@ -576,7 +579,7 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
         (*lines_of(observed.plan), *lines_of(observed.sentinel_plan)),
         replication_rows(observed, pods, zones),
         sentinel_rows(observed, pods, zones),
-        partition_advice(observed.view, placement, uses_lease=uses_lease),
+        advice,
     )
 
 

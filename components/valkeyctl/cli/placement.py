@@ -6,15 +6,18 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
+from valkeyctl.agent.failover.sentinel.tiebreak import uses_tiebreaker
+from valkeyctl.agent.peers.dns import Location
 from valkeyctl.dataplane.copies import MAX_SILENCE_S
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.placement.moves import MovePlanner
-from valkeyctl.dataplane.placement.tolerance import RUNBOOK, Placement, Risk
+from valkeyctl.dataplane.placement.tolerance import RUNBOOK, Domain, DomainKind, Placement, Risk
 from valkeyctl.dataplane.replication.model import ReplicationView
-from valkeyctl.dataplane.sentinel.model import Sentinel
+from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
 
 PARTITION_GUIDE = "docs/troubleshooting.md#pod-network-partitions-in-the-replica-topology"
 
@@ -80,3 +83,54 @@ def partition_advice(view: ReplicationView, placement: Placement, *, uses_lease:
         f"and may be the one that is cut off. Check the Pod network; see {PARTITION_GUIDE}"
     )
     return [advice]
+
+
+def partition_warning(desired: DesiredState, primary: Member, placement: Placement) -> list[str]:
+    """Warn if the primary may stay after its Kubernetes node or zone has lost only the Pod network, or return [].
+
+    A node or zone that has every member gets no warning, because `FaultTolerant` covers it.
+    """
+    replicas = [member for member in desired.members if member != primary]
+    zone = placement.zone_of(primary)
+    on_other_nodes = [replica for replica in replicas if not placement.share_node(replica, primary)]
+    in_other_zones = [replica for replica in replicas if zone and placement.zone_of(replica) not in ("", zone)]
+    for domain, outside in (
+        (Domain(DomainKind.NODE, placement.nodes.get(primary, "")), on_other_nodes),
+        (Domain(DomainKind.ZONE, zone), in_other_zones),
+    ):
+        if domain.name and outside and (outcome := _partition_outcome(desired, primary, outside, placement)):
+            return [f"if {domain} loses only the Pod network, the primary {primary} {outcome}. See {PARTITION_GUIDE}"]
+    return []
+
+
+def _partition_outcome(
+    desired: DesiredState, primary: Member, outside: Collection[Member], placement: Placement
+) -> str:
+    """Describe what happens to a primary that is cut off from the replicas `outside`, or return "" for a failover."""
+    uses_lease = desired.automatic_failover_s is not None and desired.source is None
+    if not uses_lease and not _has_tiebreaker(desired.monitored_by, placement):
+        return ""
+    needed = max(1, desired.replication.min_replicas_to_write if desired.replication else 0)
+    if uses_lease and desired.replicas - len(outside) >= needed:
+        return "is not replaced, because it still has a replica there. Spread the members further"
+    if uses_lease and len(outside) <= needed:
+        return "is not replaced, because its successor would have too few replicas. Add a replica elsewhere"
+    witness = placement.single_witness(outside, primary)
+    if witness is None:
+        return ""
+    cause = f"{witness} has all replicas that would miss it. Move one to a third {witness.kind}"
+    if uses_lease and witness.kind is DomainKind.ZONE:
+        return f"is replaced only if no client reaches it, because {cause}"
+    return f"is not replaced, because {cause}"
+
+
+def _has_tiebreaker(sentinels: SentinelConfig | None, placement: Placement) -> bool:
+    """Return whether the instance has Sentinels, and they are so placed that a replica may block its promotion."""
+    if sentinels is None:
+        return False
+    hosts: dict[Member, str] = {sentinel(ordinal): address.host for ordinal, address in enumerate(sentinels.addresses)}
+    locations = {
+        hosts.get(member, str(member)): Location(node, placement.zone_of(member))
+        for member, node in placement.nodes.items()
+    }
+    return uses_tiebreaker(sentinels, locations)

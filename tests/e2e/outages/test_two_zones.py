@@ -1,10 +1,13 @@
 """Replication groups whose primary has a zone to itself, while both replicas are on two nodes of another zone."""
 
+import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
 from tests.e2e.harness import replication, replication_probe
+from tests.e2e.harness.client import service
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.replication import FAILOVER, REPLICA, ReplicationGroup
@@ -14,6 +17,8 @@ from tests.e2e.outages.partitions import assert_primary_outlasts_partition, cut_
 pytestmark = pytest.mark.exclusive
 
 ZONE_LABEL = "topology.kubernetes.io/zone"
+MAX_GAP_MS = 35_000
+WARM_UP_S = 2
 
 
 @pytest.fixture(scope="module")
@@ -46,8 +51,30 @@ def set_zone(sandbox: Sandbox, node: str, zone: str) -> None:
 
 
 @pytest.mark.parametrize("name", [FAILOVER, REPLICA])
-def test_replicas_in_one_zone_do_not_replace_the_primary(group: ReplicationGroup) -> None:
+def test_replicas_in_one_zone_do_not_replace_a_primary_with_clients(group: ReplicationGroup) -> None:
+    status = " ".join(group.stack.valkeyctl("status", group.name, "--namespace", group.namespace).split())
+    outcome = "is replaced only if no client reaches it" if group.name == REPLICA else "is not replaced"
+    assert f"{outcome}, because zone zone2 has all replicas" in status
     assert_primary_outlasts_partition(group, "node1", "zone zone2 has all running replicas")
+
+
+@pytest.mark.parametrize("name", [REPLICA])
+@pytest.mark.parametrize("every_ms", [20, 0], ids=["50 writes per second", "writes without a pause"])
+def test_replicas_in_one_zone_replace_a_primary_without_clients(group: ReplicationGroup, every_ms: int) -> None:
+    primary = group.healed().primary.pod
+    client = replication.client_of(group.sandbox, group.stack, instance=group.name, name="remote-client", node="node2")
+    try:
+        writing = client.writing(service(group.rw), every_ms=every_ms, must_recover=True, max_gap_ms=MAX_GAP_MS)
+        with ExitStack() as partition, writing as record:
+            time.sleep(WARM_UP_S)
+            partition.enter_context(cut_off("node1", "others"))  # It outlasts the writer, which must recover.
+            replication_probe.wait_for_failover(group.kube, group.namespace, group.name, primary, timeout_s=40)
+    finally:
+        client.remove()
+    print(len(record.acknowledged), record.gap_at_s, record.gap_ms, record.errors)  # noqa: T201
+
+    assert group.healed().primary.pod != primary
+    assert len(group.missing([record])) <= replication.IN_FLIGHT
 
 
 @pytest.mark.parametrize("name", [FAILOVER, REPLICA])

@@ -5,14 +5,16 @@ from itertools import product
 
 import pytest
 
+from tests.desired_states import group_state
 from tests.unit.dataplane.replication.views import A, B, C, change, formed, name
-from valkeyctl.cli.placement import eviction_commands, partition_advice, with_remedy
+from valkeyctl.cli.placement import eviction_commands, partition_advice, partition_warning, with_remedy
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.placement.moves import MovePlanner
 from valkeyctl.dataplane.placement.tolerance import Placement, fault_tolerance
+from valkeyctl.dataplane.sentinel.model import sentinel
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState
+from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState, SentinelConfig
 
 
 def nodes_of(shards: str) -> dict[Member, str]:
@@ -84,3 +86,35 @@ def test_status_explains_why_a_primary_stays(nodes: str, lag_s: int, named: str,
     placement = Placement(nodes_of(nodes), {"a": "east", "b": "east", "c": "west", "d": "west"})
     advice = partition_advice(view, placement, uses_lease=True)
     assert [named in line for line in advice] == ([True] if named else [])
+
+
+@pytest.mark.parametrize(
+    ("members", "sentinels", "expected"),
+    [
+        ("a1 b1 c1", "", ""),
+        ("a1 a2 a3", "", ""),
+        ("a1 a1 a1", "", ""),
+        ("a1", "", ""),
+        ("a1 b1 b2", "", "if node a1 loses only the Pod network, the primary s0-0 is replaced only if no client"),
+        ("a1 b1 b1", "", "is not replaced, because node b1 has all replicas"),
+        ("a1 b1", "", "is not replaced, because its successor would have too few replicas"),
+        ("a1 a1 b1", "", "if node a1 loses only the Pod network, the primary s0-0 is not replaced, because it still"),
+        ("a1 a2 b1", "", "if zone a loses only the Pod network, the primary s0-0 is not replaced, because it still"),
+        ("a1 b1 b2", "a1 b1 b2", "is not replaced, because zone b has all replicas"),
+        ("a1 a2", "a1 a2 a2", "is not replaced, because node a2 has all replicas"),
+        ("a1 b1 b2", "a1 b1 c1", ""),
+        ("a1 a2", "a1 a2 a3", ""),
+    ],
+)
+def test_status_warns_before_a_partition_without_a_failover(members: str, sentinels: str, expected: str) -> None:
+    """The first member is the primary, and the letter of a node is its zone."""
+    nodes = {Member(0, ordinal): node for ordinal, node in enumerate(members.split())}
+    desired = group_state("owner", "sessions", "replica", len(nodes) - 1, automatic_failover_s=10)
+    if sentinels:
+        hosts = ("one:26379", "two:26379", "three:26379")
+        config = SentinelConfig(name="sessions", set_name="sessions-sentinel", hosts=hosts, replicas=3, quorum=2)
+        desired = group_state("owner", "sessions", "failover", len(nodes) - 1, sentinel=config)
+        nodes |= {sentinel(ordinal): node for ordinal, node in enumerate(sentinels.split())}
+    placement = Placement(nodes, {node: node[0] for node in nodes.values()})
+    warnings = partition_warning(desired, Member(0, 0), placement)
+    assert [expected in line for line in warnings] == ([True] if expected else [])

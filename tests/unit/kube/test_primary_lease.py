@@ -11,6 +11,7 @@ from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.leases.primary import (
     HolderIdentity,
     PrimaryLease,
+    ZoneReport,
     assign_holder,
     cancel_switchover,
     ensure_primary_lease,
@@ -20,6 +21,7 @@ from valkeyctl.kube.leases.primary import (
     request_switchover,
     with_holder,
     with_unreachable_report,
+    with_zone_report,
 )
 
 ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))
@@ -111,6 +113,16 @@ def test_unreachable_report_is_cleared_on_renewal(api: Api) -> None:
     assert (lease.holder, lease.candidates, lease.transitions) == (before.holder, before.candidates, before.transitions)
     api.replace(PATH, with_holder(lease, HolderIdentity(ZERO, "b"), candidates=ALL))
     assert read(api).unreachable_from is None
+
+
+def test_zone_report_is_no_report_for_release_0_6_and_is_cleared_on_renewal(api: Api) -> None:
+    assign_holder(api, "valkey", "sessions", ZERO, candidates=ALL)
+    report = ZoneReport(HolderIdentity(ONE, "a"), 1234)
+    api.replace(PATH, with_zone_report(read(api), report))
+    lease = read(api)
+    assert (lease.zone_report, lease.unreachable_from) == (report, None)
+    api.replace(PATH, with_holder(lease, HolderIdentity(ZERO, "b"), candidates=ALL))
+    assert read(api).zone_report is None
 
 
 def test_foreign_holder_identity_reads_as_no_holder() -> None:

@@ -233,8 +233,10 @@ class ReplicationView(Observation[ServerView]):
 INFO: Command = ("INFO", "server", "replication", "persistence", "keyspace", "cluster")
 GET_ANNOUNCE_IP: Command = ("CONFIG", "GET", "replica-announce-ip")
 GET_MIN_REPLICAS: Command = ("CONFIG", "GET", "min-replicas-to-write")
-OBSERVATION: tuple[Command, ...] = (INFO, GET_ANNOUNCE_IP)
-#: OBSERVATION plus the memory section, the announced port and the priority, which agents omit from their polls.
+#: `INFO` with the counters of reads and expired keys, from which an agent learns whether its server has clients.
+INFO_WITH_STATS: Command = (*INFO, "stats")
+OBSERVATION: tuple[Command, ...] = (INFO_WITH_STATS, GET_ANNOUNCE_IP)
+#: The queries for planning. The agents' polls omit the memory section, the announced port and the priority.
 FULL_OBSERVATION: tuple[Command, ...] = (
     (*INFO, "memory"),
     (*GET_ANNOUNCE_IP, "replica-announce-port", "replica-priority"),

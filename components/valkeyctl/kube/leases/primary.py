@@ -33,6 +33,9 @@ DATA_LOSS_ANNOTATION = "valkeyctl/data-loss-accepted-for"
 LAST_PRIMARY_ANNOTATION = "valkeyctl/last-primary"
 #: The identity of a promotable replica that cannot reach the holder. Removed whenever a holder writes the Lease.
 UNREACHABLE_FROM_ANNOTATION = "valkeyctl/primary-unreachable-from"
+#: A `ZoneReport`, as `<identity>@<offset>`. Removed like the annotation above. It has a name of its own, because a
+#: holder of release 0.6 would act on that one even while it serves clients.
+ZONE_REPORT_ANNOTATION = "valkeyctl/primary-unreachable-from-zone"
 DEFAULT_DURATION_S = 10
 
 
@@ -50,6 +53,14 @@ class HolderIdentity:
 
 
 @dataclass(frozen=True)
+class ZoneReport:
+    """A replica's report that the holder is unreachable from one other zone, with the replica's replication offset."""
+
+    replica: HolderIdentity
+    offset: int
+
+
+@dataclass(frozen=True)
 class PrimaryLease:
     """The parsed primary Lease.
 
@@ -63,6 +74,7 @@ class PrimaryLease:
         data_loss_accepted_for: The last holder, if the user has agreed to lose the data that only it has.
         last_primary: The member that last wrote the Lease as the primary, usually the holder.
         unreachable_from: A replica that has reported since the last renewal that it cannot reach the holder.
+        zone_report: The same report from replicas that share a zone, and so may be the side that is cut off.
         version: The resourceVersion.
         body: The raw object, on which updates are based.
     """
@@ -76,6 +88,7 @@ class PrimaryLease:
     data_loss_accepted_for: Member | None = None
     last_primary: Member | None = None
     unreachable_from: HolderIdentity | None = None
+    zone_report: ZoneReport | None = None
     duration_s: int = DEFAULT_DURATION_S
     version: str = ""
     transitions: int = 0
@@ -192,6 +205,7 @@ def parse_primary_lease(body: Object, instance: str) -> PrimaryLease:
         data_loss_accepted_for=member_of_host(instance, annotation_of(body, DATA_LOSS_ANNOTATION)),
         last_primary=member_of_host(instance, annotation_of(body, LAST_PRIMARY_ANNOTATION)),
         unreachable_from=_parse_identity(annotation_of(body, UNREACHABLE_FROM_ANNOTATION), instance),
+        zone_report=_parse_zone_report(annotation_of(body, ZONE_REPORT_ANNOTATION), instance),
         duration_s=int(spec.get("leaseDurationSeconds") or DEFAULT_DURATION_S),
         version=str(metadata.get("resourceVersion") or ""),
         transitions=int(spec.get("leaseTransitions") or 0),
@@ -220,6 +234,7 @@ def with_holder(
         PREVIOUS_HOLDER_ANNOTATION: previous_holder.identity(lease.instance) if previous_holder else None,
         CANDIDATES_ANNOTATION: ",".join(str(candidate.ordinal) for candidate in sorted(candidates)),
         UNREACHABLE_FROM_ANNOTATION: None,
+        ZONE_REPORT_ANNOTATION: None,
     }
     if member_changed:
         changes[SWITCHOVER_REQUEST_ANNOTATION] = None
@@ -242,6 +257,12 @@ def with_unreachable_report(lease: PrimaryLease, by: HolderIdentity) -> Object:
     return _with_annotations(lease, {UNREACHABLE_FROM_ANNOTATION: by.identity(lease.instance)})
 
 
+def with_zone_report(lease: PrimaryLease, report: ZoneReport) -> Object:
+    """Return the Lease object, with the same holder, annotated with `report`."""
+    value = f"{report.replica.identity(lease.instance)}@{report.offset}"
+    return _with_annotations(lease, {ZONE_REPORT_ANNOTATION: value})
+
+
 def _with_annotations(lease: PrimaryLease, changes: Mapping[str, str | None]) -> Object:
     """Return the Lease object with these annotations, of which None removes one."""
     metadata: Object = lease.body.get("metadata") or {}
@@ -254,6 +275,12 @@ def _annotate(api: Api, namespace: str, instance: str, name: str, value: str | N
     path = primary_lease_path(namespace, instance)
     if annotation_of(api.get(path), name) != (value or ""):
         api.merge_lease(path, {"metadata": {"annotations": {name: value}}})
+
+
+def _parse_zone_report(value: str, instance: str) -> ZoneReport | None:
+    identity, _, offset = value.partition("@")
+    replica = _parse_identity(identity, instance)
+    return ZoneReport(replica, int(offset)) if replica is not None and offset.isdecimal() else None
 
 
 def _parse_identity(identity: str, instance: str) -> HolderIdentity | None:

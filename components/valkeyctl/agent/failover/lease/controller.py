@@ -7,6 +7,7 @@ from contextlib import closing
 from dataclasses import replace
 
 from valkeyctl.agent.failover.lease import rules
+from valkeyctl.agent.failover.lease.activity import ClientActivity
 from valkeyctl.agent.failover.lease.fencing import (
     DEMOTE_MARGIN_S,
     KILL_MARGIN_S,
@@ -48,9 +49,17 @@ from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
 from valkeyctl.dataplane.replication.clients import Routing
-from valkeyctl.dataplane.replication.model import INFO, NO_PRIMARY
+from valkeyctl.dataplane.replication.model import INFO, INFO_WITH_STATS, NO_PRIMARY
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Clock
-from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
+from valkeyctl.kube.leases.primary import (
+    HolderIdentity,
+    PrimaryLease,
+    ZoneReport,
+    with_holder,
+    with_unreachable_report,
+    with_zone_report,
+)
 
 POLL_TIMEOUT_S = 0.3
 """Seconds to wait for a fresh poll of the local server before falling back to the previous one."""
@@ -131,6 +140,7 @@ class LeaseController(Routing):
         self._in_sync_at: float | None = None
         self._upstream_io_at = clock.now()
         self._acked_at: dict[Member, float] = {}
+        self._activity = ClientActivity()
         self._queried_by_at: dict[Member, float] = {}
         self._offsets = ReplicaOffsets()
         self._changes = ChangeLog(local.log, SOURCE)
@@ -218,6 +228,7 @@ class LeaseController(Routing):
             self._in_sync_at = self._now() - (state.link_down_s or 0)
         is_primary = not state.is_replica and self.fence.until is not None
         self._offsets.record_poll(state)
+        self._activity = self._activity.after(state, self._now())
         if is_primary or self.shutting_down:
             self.in_sync = frozenset(self._in_sync_replicas(state))
         if is_primary or state.linked:
@@ -291,6 +302,7 @@ class LeaseController(Routing):
                 min_replicas=state.min_replicas,
                 placement=self._group.placement,
                 acked_at=self._acked_at,
+                activity=self._activity,
                 queried_by_at=self._queried_by_at.copy(),
                 lease_write_in_flight=client.busy,
                 is_starting_switchover=client.is_starting_switchover,
@@ -426,8 +438,17 @@ class LeaseController(Routing):
             case TransferLease():
                 self._transfer(lease_state, action)
             case ReportPartition():
-                if lease_state.lease is not None:
-                    self._lease_client.submit(LeaseWrite(with_unreachable_report(lease_state.lease, self.me)))
+                self._report_partition(lease_state, action)
+
+    def _report_partition(self, lease_state: LeaseState, action: ReportPartition) -> None:
+        lease = lease_state.lease
+        if lease is None:
+            return
+        if action.from_one_zone:
+            body = with_zone_report(lease, ZoneReport(self.me, lease_state.own.offset))
+        else:
+            body = with_unreachable_report(lease, self.me)
+        self._lease_client.submit(LeaseWrite(body))
 
     def _hold_lease(self, lease_state: LeaseState, action: HoldLease) -> None:
         """Write the Lease with this Pod as the holder, and arm the fence if the write succeeds."""
@@ -481,6 +502,9 @@ class LeaseController(Routing):
                 self.fence.disarm()
             elif not self._server.demote(None):
                 return
+        if action.only_if_idle and not self._has_stayed_idle(lease_state.activity):
+            self._log.warning(SOURCE, "keeping the Lease: a client may have used the server just before its demotion")
+            return
         body = with_holder(
             lease,
             action.to,
@@ -495,6 +519,15 @@ class LeaseController(Routing):
                 self.fence.extend(sent_at + self.timing.hard_s)
 
         self._lease_client.submit(LeaseWrite(body, transferred, starts_switchover=action.stay_primary))
+
+    def _has_stayed_idle(self, activity: ClientActivity) -> bool:
+        """Return whether the demoted local server is known to have served no client since the poll in `activity`."""
+        try:
+            with closing(self._local.connect()) as link:
+                server = ServerInfo(info_fields(link.execute(INFO_WITH_STATS)[0]))
+        except (OSError, MalformedReplyError):
+            return False
+        return activity.after(server, self._now()).served_at == activity.served_at
 
     def _request_failsafe(self, lease_state: LeaseState) -> None:
         """Extend the deadline without the API server if every other candidate promises not to take over.

@@ -25,6 +25,7 @@ from valkeyctl.agent.failover.lease.state import (
 from valkeyctl.agent.member_status import PING_S, LeaseSection
 from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.tolerance import DomainKind
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
 
@@ -308,8 +309,8 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     A holder that reaches the API server but none of its replicas keeps renewing the Lease, although clients may not
     reach it either. To the holder, this looks the same as dead replicas. So the replicas must report it (ADR 15).
 
-    Only the best candidate reports, and only if `replicas_for_role` other replicas are cut off with it. Together, they
-    must count as more than one witness. Every renewal removes the report, so a report is never stale.
+    A replica reports only if `replicas_for_role` other replicas are cut off with it. Every renewal removes the report,
+    so a report is never stale.
     """
     if state.unreachable_s < PARTITION_AFTER_S or lease.holder is None or lease.previous_holder is not None:
         return Idle()
@@ -323,8 +324,20 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     if reaches_holder or not others_agree:
         return Idle()
     witnesses = [replica.member for replica in (state.own, *others)]
-    if state.placement.single_witness(witnesses, lease.holder.member) is not None:
-        return Idle("not reporting a partition: the fault may be in the replicas' own Kubernetes node or zone")
-    last_spec = replace(spec, last_primary=lease.holder.member.ordinal)
-    best = elect_primary(last_spec, {**state.peers, state.me.member: state.own}, state.endpoint_of).winner
-    return ReportPartition(PARTITION_REPORTED) if best == state.me.member else Idle()
+    domain = state.placement.single_witness(witnesses, lease.holder.member)
+    if domain is not None and domain.kind is DomainKind.NODE:
+        return Idle("not reporting a partition: the fault may be in the replicas' own Kubernetes node")
+    return _report_if_best(state, spec, state.peers, lease.holder.member, from_one_zone=domain is not None)
+
+
+def _report_if_best(
+    state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses, holder: Member, *, from_one_zone: bool
+) -> Action:
+    """Report the partition if this replica is the best candidate. Only an idle holder acts on one `from_one_zone`."""
+    last_spec = replace(spec, last_primary=holder.ordinal)
+    best = elect_primary(last_spec, {**peers, state.me.member: state.own}, state.endpoint_of).winner
+    if best != state.me.member:
+        return Idle()
+    if from_one_zone and state.lease is not None and state.lease.zone_report is not None:
+        return Idle(PARTITION_REPORTED)
+    return ReportPartition(PARTITION_REPORTED, from_one_zone)

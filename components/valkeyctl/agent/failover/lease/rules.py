@@ -254,7 +254,9 @@ def transfer_on_partition(state: LeaseState) -> Action | None:
     disconnected earlier than the others (`ACK_TOLERANCE_S`). If its requests still arrive, the link is broken for
     another reason than a partition, such as a bulk load that has overrun the replication buffer.
     """
-    target = state.lease.unreachable_from if state.lease is not None else None
+    if state.lease is None:
+        return None
+    target = state.lease.unreachable_from or _successor_of_idle_primary(state, state.lease)
     required = state.replicas_for_role
     if target is None or not state.holds or state.replacement is not None or target.member not in state.acked_at:
         return None
@@ -268,6 +270,20 @@ def transfer_on_partition(state: LeaseState) -> Action | None:
     discards_too_much = state.min_replicas == 0 and cut_off_s > duration_s + TRANSFER_WINDOW_S
     if cut_off_s < duration_s or target_left_earlier or target_reaches_agent or discards_too_much:
         return None
-    return TransferLease(
-        target, stay_primary=False, why="the local server reaches too few replicas, and the target reaches enough"
-    )
+    why = "the local server reaches too few replicas, and the target reaches enough"
+    return TransferLease(target, stay_primary=False, why=why, only_if_idle=state.lease.unreachable_from is None)
+
+
+def _successor_of_idle_primary(state: LeaseState, lease: PrimaryLease) -> HolderIdentity | None:
+    """Return the replica that reported a partition from one other zone, if a transfer would harm no client.
+
+    That zone may be the side that is cut off. The primary therefore stays if it has served a client within the Lease
+    duration, or if the replica lacks its last write.
+    """
+    report = lease.zone_report
+    if report is None:
+        return None
+    is_idle = state.now - state.activity.served_at >= state.timing.duration_s
+    has_same_stream = state.acked_at.get(report.replica.member, float("-inf")) > state.activity.since
+    has_last_write = has_same_stream and report.offset >= state.activity.last_write_from
+    return report.replica if is_idle and has_last_write else None

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TypeAlias
 
+from valkeyctl.agent.failover.lease.activity import ClientActivity
 from valkeyctl.agent.failover.lease.fencing import (
     CLOCK_DRIFT_S,
     DEMOTE_MARGIN_S,
@@ -172,6 +173,7 @@ class LeaseState:
         min_replicas: The local server's `min-replicas-to-write`.
         placement: The Kubernetes node and zone of each member, where they are known.
         acked_at: When each replica last acknowledged its offset to the local server.
+        activity: When the local server last served a client, and where its last write is in the replication stream.
         queried_by_at: When each peer's last request reached this agent.
         lease_write_in_flight: Whether a write of the Lease is in flight.
         is_starting_switchover: Whether that write transfers the Lease to the target of a switchover.
@@ -210,6 +212,7 @@ class LeaseState:
     min_replicas: int = 0
     placement: Placement = field(default_factory=Placement)
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
+    activity: ClientActivity = field(default_factory=ClientActivity)
     queried_by_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     lease_write_in_flight: bool = False
     is_starting_switchover: bool = False
@@ -344,11 +347,15 @@ class TransferLease:
 
     With `stay_primary`, the local server remains the primary until the switchover completes. Without it, the local
     server must be demoted or down before the write, and accepts no writes until this member holds the Lease again.
+
+    With `only_if_idle`, the Lease is not written if the demoted server turns out to have served a client since the poll
+    on which the decision was based. The holder then promotes its server again.
     """
 
     to: HolderIdentity
     stay_primary: bool
     why: str
+    only_if_idle: bool = False
 
 
 @dataclass(frozen=True)
@@ -373,9 +380,13 @@ class DemoteSelf:
 
 @dataclass(frozen=True)
 class ReportPartition:
-    """A write of another member's Lease that reports the holder as unreachable from this replica."""
+    """A write of another member's Lease that reports the holder as unreachable from this replica.
+
+    `from_one_zone` means that all witnesses share a zone. The report is then a `ZoneReport`.
+    """
 
     why: str
+    from_one_zone: bool = False
 
 
 @dataclass(frozen=True)

@@ -45,6 +45,8 @@ class Server:
             not know yet.
         weight: Bytes of the replication stream per write. Above 1, replicas report their offsets only periodically.
         acked: The number of writes at the last such report.
+        changes: The number of writes that this process has accepted from clients.
+        reads: The number of reads that it has served.
         stuck: Whether this replica receives nothing although its link is up.
         listed: The connected replicas, with the number of writes that each has.
         logged_at: The time of the last write to the AOF.
@@ -75,6 +77,8 @@ class Server:
     good: int = 0
     weight: int = 1
     acked: int = 0
+    changes: int = 0
+    reads: int = 0
     stuck: bool = False
     last_connected: dict[Member, float] = field(default_factory=dict[Member, float])
     inbox: list[Sequence[Command]] = field(default_factory=list[Sequence[Command]])
@@ -148,6 +152,7 @@ class Server:
     def take(self, write: int) -> None:
         """Accept a client's write."""
         self.log.append(write)
+        self.changes += 1
         self.has_offset = True
         self.refuses = self.disk_full
 
@@ -205,6 +210,8 @@ class Server:
             "uptime_in_seconds": "100",
             "loading": "0",
             "aof_enabled": "1",
+            "rdb_changes_since_last_save": str(self.changes),
+            "keyspace_hits": str(self.reads),
             "aof_last_write_status": "err" if self.refuses else "ok",
             "role": "slave" if self.replica else "master",
             "master_failover_state": state,

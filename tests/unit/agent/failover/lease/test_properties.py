@@ -22,6 +22,7 @@ FAULTS = (
     "slow api",
     "cut pair",
     "cut off",
+    "cut off with clients",
     "restore pairs",
     "request switchover",
     "delete lease",
@@ -52,8 +53,12 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
             world.cuts.add(frozenset((member, other)))
         case "cut off":
             world.cut_off(member)
+        case "cut off with clients":
+            world.cut_off(member)
+            world.cut_from_client.add(member)
         case "restore pairs":
             world.cuts.clear()
+            world.cut_from_client.clear()
         case "delete lease" | "save store" | "restore store":
             getattr(world, fault.replace(" ", "_"))()
         case _:
@@ -68,6 +73,7 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
     persistent=st.booleans(),
     durations=st.sampled_from(((DURATION_S,) * 3, (60, 5, 5), (5, 60, 10))),
     min_replicas=st.sampled_from((0, 1)),
+    zones=st.sampled_from(("", "abb")),
     faults=st.lists(
         st.tuples(st.sampled_from(FAULTS), st.integers(0, 2), st.integers(0, 30), st.floats(0.1, 15.0)), max_size=12
     ),
@@ -80,13 +86,15 @@ def test_never_two_writable_primaries(
     persistent: bool,
     durations: tuple[int, ...],
     min_replicas: int,
+    zones: str,
     faults: list[tuple[str, int, int, float]],
 ) -> None:
     names = {fault for fault, *_ in faults}
-    is_partitioned = bool(names & {"cut pair", "cut off"})
+    is_partitioned = bool(names & {"cut pair", "cut off", "cut off with clients"})
     # A known limit in docs/guarantees.md: an agent that starts after an etcd restore cannot detect it.
     assume(not ("restore store" in names and is_partitioned and names & {"kill agent", "lose node", "force delete"}))
     world = World(members, seed, persistent=persistent, durations=durations, min_replicas=min_replicas)
+    world.zones = dict(zip(world.nodes.values(), zones, strict=False))
     try:
         world.run(5.0)
         world.pause_probability = pause_probability

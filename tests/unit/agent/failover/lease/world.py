@@ -81,6 +81,7 @@ class World:
         self.cut_from_api: set[Member] = set()
         self.peer_delay_s = 0.0
         self.cuts: set[frozenset[Member]] = set()
+        self.cut_from_client: set[Member] = set()
         self.busy: set[Member] = set()
         self.full: set[Member] = set()
         self.loading: set[Member] = set()
@@ -257,20 +258,24 @@ class World:
             server.good = sum(self.now - server.last_connected.get(m, 0.0) <= MAX_LAG_S for m in replicas)
 
     def _write(self) -> None:
-        """Simulate a client that sends a write to every server."""
-        accepted = False
-        for server in self.servers.values():
-            if server.writable and not server.refuses and server.good >= self.min_replicas:
-                write = next(self._writes)
-                server.take(write)
-                server.logged_at = self.now
-                self.acknowledged.append(write)
-                accepted = True
+        """Simulate a client that sends a write to every server that it reaches."""
+        accepted = [member for member in self.servers if member not in self.cut_from_client and self.write_to(member)]
         if accepted:
             self.refused_since = None
         else:
             self.refused_since = self.now if self.refused_since is None else self.refused_since
             self.longest_gap_s = max(self.longest_gap_s, self.now - self.refused_since)
+
+    def write_to(self, member: Member) -> bool:
+        """Send one write to the server of `member`, and return whether it was acknowledged."""
+        server = self.servers[member]
+        if not server.writable or server.refuses or server.good < self.min_replicas:
+            return False
+        write = next(self._writes)
+        server.take(write)
+        server.logged_at = self.now
+        self.acknowledged.append(write)
+        return True
 
     def check(self) -> None:
         """Raise `TwoPrimariesError` if more than one server is writable."""
@@ -389,6 +394,7 @@ class World:
         self.pause_probability = 0.0
         self.cut_from_api.clear()
         self.cuts.clear()
+        self.cut_from_client.clear()
         for member, pod in self.pods.items():
             self.free_disk(member)
             pod.frozen_until = min(pod.frozen_until, self.now)

@@ -1,0 +1,158 @@
+"""A partition between the primary's zone and the zone of both replicas, while all members reach the API server."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from tests.budget import examples
+from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TICK_S, TWO, ZERO, World, simulated
+from valkeyctl.agent.failover.lease.activity import ClientActivity
+from valkeyctl.agent.server.client import Command
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.server_info import ServerInfo
+from valkeyctl.kube.leases import primary as primary_lease
+
+MAX_GAP_S = 20.0
+PARTITION_S = 4.0 * DURATION_S
+POLL_GAP_S = 1.0
+"""More than the time between two polls of a simulated server."""
+
+
+def partition(world: World, *, idle_s: float = TICK_S) -> None:
+    """Cut the primary off from its replicas, `idle_s` seconds after the last write of the simulated client."""
+    world.zones = dict(zip(world.nodes.values(), "abb", strict=True))
+    world.cut_from_client.add(ZERO)
+    world.run(idle_s)
+    world.cut_off(ZERO)
+
+
+def lost_writes(world: World) -> set[int]:
+    world.assert_writes_resume()
+    assert world.primary is not None
+    return set(world.acknowledged) - set(world.servers[world.primary].log)
+
+
+@pytest.mark.parametrize("min_replicas", [0, 1])
+def test_primary_that_no_client_reaches_is_replaced(min_replicas: int) -> None:
+    with simulated(3, min_replicas=min_replicas) as world:
+        partition(world)
+        world.run(MAX_GAP_S)
+        assert world.primary in (ONE, TWO), world.logs()
+        transitions = world.transitions
+        world.run(PARTITION_S)
+        assert (lost_writes(world), world.transitions) == (set(), transitions), world.logs()
+
+
+def test_write_that_was_in_flight_does_not_prevent_the_failover(world: World) -> None:
+    polled_at = world.pods[ZERO].polled_at
+    while world.pods[ZERO].polled_at == polled_at:
+        world.tick()
+    world.run(1.5 * TICK_S)
+    partition(world, idle_s=0.0)
+    world.run(MAX_GAP_S)
+    assert world.primary in (ONE, TWO), world.logs()
+    assert len(lost_writes(world)) == 1
+
+
+@pytest.mark.parametrize("write_s", [0.0, 1.0, 3.0])
+def test_primary_that_accepts_writes_stays(world: World, write_s: float) -> None:
+    """The reports compete with the renewals, each of which takes `write_s` seconds."""
+    world.write_s = write_s
+    world.run(DURATION_S)
+    world.longest_gap_s = 0.0
+    partition(world, idle_s=0.0)
+    world.cut_from_client.clear()
+    world.run(PARTITION_S)
+    assert (world.primary, world.longest_gap_s) == (ZERO, 0.0), world.logs()
+
+
+def test_primary_that_serves_only_reads_stays(world: World) -> None:
+    partition(world)
+    for _ in range(8):
+        world.servers[ZERO].reads += 1
+        world.run(DURATION_S / 2)
+        assert world.primary == ZERO, world.logs()
+
+
+def test_primary_stays_if_a_write_arrives_just_before_its_demotion(world: World) -> None:
+    late_writes: list[bool] = []
+
+    def write_before_demotion(by: Member, commands: Sequence[Command]) -> None:
+        if by == ZERO and not late_writes and any(command[0] == "REPLICAOF" for command in commands):
+            late_writes.append(world.write_to(ZERO))
+
+    world.before_command = write_before_demotion
+    partition(world)
+    world.run(PARTITION_S)
+    assert (late_writes, world.primary) == ([True], ZERO), world.logs()
+    assert not lost_writes(world)
+
+
+def test_primary_stays_if_its_server_restarts_during_the_partition() -> None:
+    """The offset of a server that has loaded an AOF starts over, so the replica's offset proves nothing."""
+    with simulated(3, persistent=True) as world:
+        world.aof = world.fsync_always = True  # Otherwise it would wait for its replicas, and let the Lease expire.
+        partition(world)
+        world.kill_server(ZERO)
+        world.run(PARTITION_S)
+        assert world.primary == ZERO, world.logs()
+
+
+def test_holder_of_release_0_6_gets_no_report_that_it_would_act_on(world: World) -> None:
+    """That holder would transfer the Lease although it accepts writes."""
+    annotations: set[str] = set()
+    world.after_lease_write = lambda _by: annotations.update(world.lease["metadata"]["annotations"])
+    partition(world)
+    world.run(MAX_GAP_S)
+    assert primary_lease.ZONE_REPORT_ANNOTATION in annotations
+    assert primary_lease.UNREACHABLE_FROM_ANNOTATION not in annotations
+
+
+@settings(max_examples=examples(quick=8, full=200), suppress_health_check=list(HealthCheck))
+@given(
+    seed=st.integers(0, 1 << 32),
+    persistent=st.booleans(),
+    events=st.lists(st.tuples(st.floats(0.0, 16.0), st.sampled_from(("write", "restart agent"))), max_size=3),
+)
+def test_no_write_during_the_partition_is_lost(*, seed: int, persistent: bool, events: list[tuple[float, str]]) -> None:
+    """A client on the primary's side writes rarely, so that the primary looks idle in between."""
+    with simulated(3, seed=seed, persistent=persistent) as world:
+        partition(world, idle_s=POLL_GAP_S)
+        for wait_s, event in events:
+            world.run(wait_s)
+            if event == "write":
+                world.write_to(ZERO)
+            else:
+                world.kill_agent(ZERO, 0.0)
+        world.run(MAX_GAP_S)
+        assert world.primary is not None, world.logs()
+        assert not lost_writes(world), world.logs()
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_served", "is_write"),
+    [
+        pytest.param({}, False, False, id="nothing"),
+        pytest.param({"master_repl_offset": "114"}, False, False, id="a ping"),
+        pytest.param({"master_repl_offset": "150", "expired_keys": "1"}, False, False, id="an expired key"),
+        pytest.param({"master_repl_offset": "150", "expired_fields": "1"}, False, False, id="an expired field"),
+        pytest.param({"rdb_changes_since_last_save": "0", "rdb_last_save_time": "9"}, False, False, id="a save"),
+        pytest.param({"keyspace_misses": "1"}, True, False, id="a read"),
+        pytest.param({"master_repl_offset": "150"}, True, True, id="a message"),
+        pytest.param({"rdb_changes_since_last_save": "6"}, True, True, id="a write without a backlog"),
+        pytest.param(
+            {"master_repl_offset": "150", "expired_keys": "1", "rdb_last_save_time": "9"},
+            True,
+            True,
+            id="a write that a save and an expired key hide",
+        ),
+    ],
+)
+def test_only_clients_count_as_activity(changes: dict[str, str], *, is_served: bool, is_write: bool) -> None:
+    fields = {"run_id": "run", "role": "master", "master_repl_offset": "100", "rdb_changes_since_last_save": "5"}
+    activity = ClientActivity().after(ServerInfo(fields), now=1.0).after(ServerInfo(fields | changes), now=2.0)
+    assert (activity.served_at == 2.0, activity.last_write_from > 100) == (is_served, is_write)
