@@ -44,7 +44,9 @@ class ClientActivity:
             # It is unknown which part of the stream so far contains writes, so a successor needs all of it.
             return ClientActivity(since=now, served_at=now, last_write_from=_offset(poll), last_poll=poll)
         if _has_written(self.last_poll, poll):
-            return replace(self, served_at=now, last_write_from=_offset(self.last_poll) + 1, last_poll=poll)
+            # A replica that has received only a ping since the last poll has none of these writes.
+            beyond_a_ping = _offset(self.last_poll) + PING_BYTES + 1
+            return replace(self, served_at=now, last_write_from=beyond_a_ping, last_poll=poll)
         if _differ(self.last_poll, poll, *_READ_FIELDS):
             return replace(self, served_at=now, last_poll=poll)
         return replace(self, last_poll=poll)

@@ -10,6 +10,7 @@ from valkeyctl.agent.server.client import Command, RawErrorReply, Reply
 from valkeyctl.dataplane.model import Member
 
 PORT = 6379
+SMALL_WRITE_BYTES = len(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n")
 _streams = itertools.count(1)
 Reaches = Callable[[Member, Member], bool]
 
@@ -43,7 +44,7 @@ class Server:
         good: The number of replicas that were connected recently.
         refuses: Whether the server rejects writes. It notices `disk_full` only when it writes, so a new process does
             not know yet.
-        weight: Bytes of the replication stream per write. Above 1, replicas report their offsets only periodically.
+        weight: Bytes of the replication stream per write. With large ones, replicas report their offsets periodically.
         acked: The number of writes at the last such report.
         changes: The number of writes that this process has accepted from clients.
         reads: The number of reads that it has served.
@@ -75,7 +76,7 @@ class Server:
     disk_full: bool = False
     refuses: bool = False
     good: int = 0
-    weight: int = 1
+    weight: int = SMALL_WRITE_BYTES
     acked: int = 0
     changes: int = 0
     reads: int = 0
@@ -236,7 +237,7 @@ class Server:
             if not self.linked:
                 fields["master_link_down_since_seconds"] = "1" if self.was_linked else "-1"
         for number, (replica, writes) in enumerate(self.listed.items()):
-            offset = self.weight * (min(self.acked, writes) if self.weight > 1 else writes) + 2
+            offset = self.weight * (min(self.acked, writes) if self.weight > SMALL_WRITE_BYTES else writes) + 2
             fields[f"slave{number}"] = f"ip={host_of(replica)},port={PORT},state=online,offset={offset},lag=0"
         return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
 

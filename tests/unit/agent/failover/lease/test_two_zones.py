@@ -156,3 +156,11 @@ def test_only_clients_count_as_activity(changes: dict[str, str], *, is_served: b
     fields = {"run_id": "run", "role": "master", "master_repl_offset": "100", "rdb_changes_since_last_save": "5"}
     activity = ClientActivity().after(ServerInfo(fields), now=1.0).after(ServerInfo(fields | changes), now=2.0)
     assert (activity.served_at == 2.0, activity.last_write_from > 100) == (is_served, is_write)
+
+
+def test_ping_before_the_partition_does_not_count_as_the_write_after_it() -> None:
+    before = {"run_id": "run", "role": "master", "master_repl_offset": "100"}
+    after_ping_and_write = before | {"master_repl_offset": "150"}
+    activity = ClientActivity().after(ServerInfo(before), now=1.0).after(ServerInfo(after_ping_and_write), now=2.0)
+    offset_after_ping = 114
+    assert offset_after_ping < activity.last_write_from <= 150

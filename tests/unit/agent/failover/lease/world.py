@@ -18,7 +18,7 @@ from typing import Any
 
 from tests.desired_states import group_state
 from tests.unit.agent.failover.lease.pods import TICK_S, Pod
-from tests.unit.agent.failover.lease.servers import Server
+from tests.unit.agent.failover.lease.servers import SMALL_WRITE_BYTES, Server
 from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
@@ -90,7 +90,7 @@ class World:
         self._logged_at: dict[Member, float] = {}
         self.disks: dict[Member, list[int]] = {}
         self.pods: dict[Member, Pod] = {}
-        self.weight = 1
+        self.weight = SMALL_WRITE_BYTES
         self.aof = self.fsync_always = False
         self.acknowledged: list[int] = []
         self.refused_since: float | None = None
