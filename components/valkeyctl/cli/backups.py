@@ -220,8 +220,7 @@ def print_verified(result: Mapping[str, Any]) -> None:
     """Print the result of `Backups.verify`: the key counts of each file, and a summary."""
     console = Console(soft_wrap=True)
     table = _table(["file"], ["keys", "expired"])
-    if creator := result.get("creator"):  # A Job of release 0.5 does not report it.
-        console.print(Text(f"instance {creator}"))
+    console.print(Text(f"instance {result['creator']}"))
     if result["keys"] is None:
         console.print(Text(f"The checksums of backup {result['backup']} match. To load it too, install valkey-server."))
         return

@@ -102,7 +102,12 @@ def test_verify_uses_the_template_with_the_scratch_server(
 ) -> None:
     cron_job(fake, f"{INSTANCE}-verify", "verify")
     jobs.play(
-        lambda: jobs.succeed(backup=NAME, keys=2000, shards=[{"file": "shard-0.rdb", "keys": 2000, "expired": 1}])
+        lambda: jobs.succeed(
+            backup=NAME,
+            creator="valkey/sessions",
+            keys=2000,
+            shards=[{"file": "shard-0.rdb", "keys": 2000, "expired": 1}],
+        )
     )
     assert f"{NAME} is intact: loaded 2,000 keys from 1 file" in run("backup", "verify", INSTANCE, *arguments).stdout
     assert main_container(jobs.job)["args"] == ["verify", selected]

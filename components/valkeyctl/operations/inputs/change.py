@@ -68,13 +68,7 @@ def parse_preflight(props: Props) -> PreflightInputs:
     start = known.get("sentinel_start")
     return decode_inputs(
         PreflightInputs,
-        # Release 0.5 stored `has_leftover_copies` as `has_extra_copy`, which must not set the field of that name.
-        {
-            **props,
-            "sentinel": known.get("sentinels"),
-            "settings": {"live": props.get("settings")},
-            "has_extra_copy": None,
-        },
+        {**props, "sentinel": known.get("sentinels"), "settings": {"live": props.get("settings")}},
         unknown=frozenset(key for key, value in props.items() if is_unknown(value)),
         objects=tuple(map(_object_ref, props.get("objects") or ())),
         pod_templates=_templates(known.get("pod_templates")),
