@@ -13,7 +13,8 @@ from ..packages import SYSTEM_PATH
 
 _TIMEOUT_S = 60
 _DEVICES = ("overlay", "veth", "bridge", "br_netfilter")
-_NETFILTER = ("nf_tables", "nft_compat", "nft_chain_nat", "nf_conntrack_netlink", "nfnetlink_log", "nfnetlink_acct")
+_NF_TABLES = ("nf_tables", "nft_compat", "nft_chain_nat", "nft_limit", "nft_log")
+_NETLINK = ("nf_conntrack_netlink", "nfnetlink_log", "nfnetlink_acct")
 _IP_SETS = ("ip_set_hash_ip", "ip_set_hash_net")
 _IPTABLES_MATCHES = (
     "xt_addrtype",
@@ -30,7 +31,7 @@ _IPTABLES_MATCHES = (
     "xt_tcpudp",
 )
 _IPTABLES_TARGETS = ("xt_MASQUERADE", "xt_NFLOG", "xt_nat", "ipt_REJECT", "ip6t_REJECT")
-MODULES = (*_DEVICES, *_NETFILTER, *_IP_SETS, *_IPTABLES_MATCHES, *_IPTABLES_TARGETS)
+MODULES = (*_DEVICES, *_NF_TABLES, *_NETLINK, *_IP_SETS, *_IPTABLES_MATCHES, *_IPTABLES_TARGETS)
 
 
 def load() -> None:
