@@ -1,6 +1,6 @@
 """The use of the local server by clients, as its polls show it. Pure.
 
-A primary gives way to replicas in one other zone only if it serves no client, and they have its last write (ADR 0015).
+A primary gives way to replicas in one other zone only if it serves no client, and they have its last write (ADR 15).
 The counters are those of https://valkey.io/commands/info/.
 """
 
