@@ -13,14 +13,14 @@ from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.scaling import LONG_TIMEOUT_S, assert_no_write_lost, formed_spec, meet_all, start_new_members
-from tests.dataplane.servers import Fleet
+from tests.dataplane.servers import NEWEST, Fleet
 from valkeyctl.dataplane.cluster.apply import apply_all
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
-from valkeyctl.dataplane.cluster.steps import MigrateKeys
+from valkeyctl.dataplane.cluster.steps import Announce, MigrateKeys
 from valkeyctl.dataplane.connection.client import Client, Command, Reply
-from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.model import Member
 
 SOURCE, TARGET = Member(0, 0), Member(1, 0)
@@ -34,6 +34,16 @@ def test_server_is_observed_with_a_round_trip_of_400_ms(version: str) -> None:
         fleet.start()
         with closing(DistantDialer(fleet.dialer, 0.4)) as dialer:
             assert not observe(ONE_SHARD, fleet.directory(), dialer).missing
+
+
+def test_node_announces_itself_with_a_round_trip_of_600_ms() -> None:
+    spec = replace(ONE_SHARD, replicas=1)
+    primary, replica = spec.members
+    with Fleet(spec, NEWEST) as fleet, closing(DistantDialer(fleet.dialer, 0.6)) as dialer:
+        cluster_helpers.run_fresh(fleet)
+        with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
+            assert not apply_all(pool, [Announce(replica, primary)], fleet.directory())
+        assert fleet.execute(replica, "CONFIG", "GET", "cluster-ping-interval") == ["cluster-ping-interval", "0"]
 
 
 def test_distant_migration_loses_no_write() -> None:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse, pings, steps
 from valkeyctl.dataplane.cluster.slots.migrate import Move, apply_migrations
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.cluster.switchover import start_election, switch_over
-from valkeyctl.dataplane.connection.client import Client, Command, raise_errors
-from valkeyctl.dataplane.connection.pool import ConnectionPool, PooledServer
+from valkeyctl.dataplane.connection.client import Client, Command
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, ConnectionPool, PooledServer
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.replication.clients import close_clients
 
@@ -46,6 +46,8 @@ def apply_all(
 
     for member, result in pool.each({member: endpoints[member] for member in by_member}, query).items():
         failed.update(dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result)
+    announcements = [step for step in actions if isinstance(step, steps.Announce) and step not in failed]
+    failed.update(_announce(pool, announcements, endpoints))
     for step in actions:
         if isinstance(step, steps.ForceFailover | steps.ClusterSwitchover) and step not in failed:
             try:
@@ -56,9 +58,26 @@ def apply_all(
     return {**failed, **apply_migrations(pool, moves, endpoints)} if moves else failed
 
 
-def ping_from_all(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]) -> None:
-    """Make each node ping all of its peers, in parallel. Idempotent. Ignores the nodes that fail."""
-    pool.each(endpoints, lambda session: pings.ping_peers(_SessionServer(session)))
+def ping_from_all(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, errors.ValkeyctlError]:
+    """Make each node ping all of its peers, in parallel, and return the errors of those that fail. Idempotent."""
+    # `pool.each` would allow one timeout for all round trips together, which is too little for a distant deployer.
+    with ThreadPoolExecutor(MAX_PARALLEL) as threads:
+        calls = {member: threads.submit(pings.ping_peers, PooledServer(pool, at)) for member, at in endpoints.items()}
+    failed: dict[Member, errors.ValkeyctlError] = {}
+    for member, call in calls.items():
+        try:
+            call.result()
+        except errors.ValkeyctlError as error:
+            failed[member] = error
+    return failed
+
+
+def _announce(
+    pool: ConnectionPool, announcements: Sequence[steps.Announce], endpoints: Mapping[Member, Endpoint]
+) -> Mapping[Action, errors.ValkeyctlError]:
+    """Apply the announcements with one round of pings per member, and return those that failed."""
+    failed = ping_from_all(pool, {step.member: endpoints[step.member] for step in announcements})
+    return {step: failed[step.member] for step in announcements if step.member in failed}
 
 
 def _elect(
@@ -92,29 +111,7 @@ def _apply_on_member(
     emptied = next((s for s in actions if isinstance(s, steps.Detach | steps.Leave) and s not in failed), None)
     if emptied is not None:
         failed.update(_flush_persisted_keys(session, emptied))
-    failed.update(_announce(session, [step for step in actions if isinstance(step, steps.Announce)]))
     return failed
-
-
-def _announce(session: Client, announcements: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
-    """Apply all announcements of one member with one round of pings, and return those that failed."""
-    if not announcements:
-        return {}
-    try:
-        pings.ping_peers(_SessionServer(session))
-    except errors.ValkeyctlError as error:
-        return dict.fromkeys(announcements, error)
-    return {}
-
-
-@dataclass(frozen=True)
-class _SessionServer:
-    """The `Server` of a connection that the pool has already handed out."""
-
-    session: Client
-
-    def call(self, *commands: Command) -> list[object]:
-        return [*raise_errors(self.session.execute(commands))]
 
 
 def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Command]:  # noqa: C901, PLR0911, PLR0912
