@@ -276,3 +276,20 @@ def test_crash_of_a_new_pod_fails_each_update_until_the_container_keeps_running(
 
     monkeypatch.setattr(crashes, "required_uptime_s", lambda _crash: 2)
     instance.roll_out()
+
+
+def test_crash_after_a_killed_update_stops_the_next_one_but_not_a_revert(
+    instance: Instance, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    instance.interrupt(REPLACED_REPLICA)
+    crash(instance, THIRD)
+
+    def crash_again(_crash: object) -> int:
+        crash(instance, THIRD)
+        return 60
+
+    monkeypatch.setattr(crashes, "required_uptime_s", crash_again)
+    with pytest.raises(UpdateFailedError, match=f"new Pod sessions-{THIRD} has crashed"):
+        instance.roll_out()
+    assert instance.sets.revisions()["sessions-s0-0"] == GOOD
+    instance.roll_out(GOOD)
