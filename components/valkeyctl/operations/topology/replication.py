@@ -154,20 +154,13 @@ class ReplicationTopology(Topology):
         """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
         if self.desired.replication.source is not None:
             return None
-        request = pending_switchover(self.desired, status)
-        if (
-            self.desired.replication.primary_ordinal is not None
-            or request is None
-            or status is None
-            or not status.finished
-        ):
-            return self.desired.replication.primary_ordinal
-        if request.to is not None:
-            return request.to
-        if has_moved(request, status.started_switchover, serving_primary(observed.spec, observed.view)):
+        request = pending_switchover(self.desired, status) if status and status.finished else None
+        started = status.started_switchover if status else None
+        try:
+            target = desired_primary(self.desired, request, started, observed.spec, observed.view)
+        except BlockedError:
             return None
-        candidate = best_replica(observed.spec, observed.view, self.desired.extra_members)
-        return None if candidate is None else candidate.ordinal
+        return None if target is None else target.ordinal
 
     def start_update(self, context: UpdateContext) -> ReplicationUpdater:
         """Open a session, and return the updater of one update."""
@@ -261,6 +254,37 @@ def pending_switchover(desired: GroupInputs, status: InstanceStatus | None) -> S
     request = desired.switchover
     done = (desired.previous_switchover, status and status.switchover_id)
     return None if request is None or request.token in done else request
+
+
+def desired_primary(
+    desired: GroupInputs,
+    request: SwitchoverSpec | None,
+    started: StartedSwitchover | None,
+    spec: ReplicationSpec,
+    view: ReplicationView,
+) -> Member | None:
+    """Return the pinned primary or the target of the pending `request`, or None if the primary may stay. Pure.
+
+    Raises BlockedError if any replica would do but none can.
+    """
+    if desired.replication.primary_ordinal is not None:
+        return Member(0, desired.replication.primary_ordinal)
+    if request is None:
+        return None
+    if request.to is not None:
+        return Member(0, request.to)
+    primary = serving_primary(spec, view)
+    if has_moved(request, started, primary):
+        return None
+    candidate = best_replica(spec, view, desired.extra_members)
+    if candidate is None:
+        raise BlockedError(
+            f"cannot switch over from {primary}",
+            where=desired.instance,
+            cause="no replica can be promoted",
+            remedy="Set `replicas` to at least 1, and wait until a replica is in sync.",
+        )
+    return candidate
 
 
 def has_moved(request: SwitchoverSpec, started: StartedSwitchover | None, primary: Member | None) -> bool:
@@ -569,9 +593,11 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
 
     def _place_primary(self, view: ReplicationView, request: SwitchoverSpec | None) -> None:
         """Switch over to the pinned primary or to the target of the pending `request`."""
-        primary = serving_primary(self._mode.with_primary(self.session.spec), view)
+        spec = self._mode.with_primary(self.session.spec)
+        primary = serving_primary(spec, view)
         # The first update performs no switchover, because it chooses the initial primary itself.
-        target = self._switchover_target(view, primary, request if self._context.finished else None)
+        due = request if self._context.finished else None
+        target = desired_primary(self._desired, due, self._loop.started_switchover, spec, view)
         if target is None or primary is None or target == primary:
             self._record_switchover(request)
             return
@@ -584,31 +610,6 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
     def _record_switchover(self, request: SwitchoverSpec | None) -> None:
         if request is not None:
             self._reporter.write(replace(self._reporter.status, switchover_id=request.token))
-
-    def _switchover_target(
-        self, view: ReplicationView, primary: Member | None, request: SwitchoverSpec | None
-    ) -> Member | None:
-        """Return the member that must become primary, or None.
-
-        Raises BlockedError if any replica would do but none can.
-        """
-        if self._desired.replication.primary_ordinal is not None:
-            return Member(0, self._desired.replication.primary_ordinal)
-        if request is None:
-            return None
-        if request.to is not None:
-            return Member(0, request.to)
-        if has_moved(request, self._loop.started_switchover, primary):
-            return None
-        candidate = best_replica(self._mode.with_primary(self.session.spec), view, self._desired.extra_members)
-        if candidate is None:
-            raise BlockedError(
-                f"cannot switch over from {primary}",
-                where=self._ref.instance,
-                cause="no replica can be promoted",
-                remedy="Set `replicas` to at least 1, and wait until a replica is in sync.",
-            )
-        return candidate
 
     def _await_writable_disk(self, view: ReplicationView, primary: Member, target: Member) -> None:
         """Wait until the target can write to its volume, which may still be growing. Raises BlockedError on timeout."""
