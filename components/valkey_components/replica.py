@@ -45,5 +45,6 @@ class ReplicaServers(GroupServers[ReplicaArgs]):
     architecture = REPLICA
 
     def _with_topology(self, pod: ServerPod) -> ServerPod:
+        """Set the variable for which `create_topology` in `valkeyctl/agent/main.py` selects `LeaseFailover`."""
         lease_s = self.args.lease_duration_s
         return replace(pod, environment={"VALKEY_AUTOMATIC_FAILOVER": str(lease_s)}) if lease_s else pod

@@ -338,7 +338,11 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
         raise self._pods.timeout_error("slots remain to migrate")
 
     def reconcile(self) -> None:
-        """Form or repair the cluster, and place its primaries. A new cluster gets its slots here."""
+        """Form or repair the cluster, and place its primaries.
+
+        A new cluster gets its slots in the first `run_loop`: `assign_slots`, a rule of `plan`, plans them, and
+        `apply_all` in `dataplane/cluster/apply.py` sends `CLUSTER ADDSLOTSRANGE`.
+        """
         self._pods.begin()
         view = self.run_loop(self._spec, self._plan_pass)
         if self._pods.outdated:

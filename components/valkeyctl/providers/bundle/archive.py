@@ -31,6 +31,7 @@ COMPRESSED_SUFFIX = ".bz2"
 LIBRARIES = {"prometheus_client": "0.27.0", "urllib3": "2.8.0", "valkey": "6.2.0"}
 
 _PACKAGE = Path(__file__).resolve().parents[2]
+#: A Pod runs `main` in `valkeyctl/agent/main.py`, and a Job runs `main` in `valkeyctl/backup/main.py`.
 _ENTRY_MODULES = {BUNDLE_FILE: "valkeyctl.agent.main", JOB_BUNDLE_FILE: "valkeyctl.backup.main"}
 _NOTICES = "NOTICES.txt"
 #: Level 9 is 5% smaller, but takes every starting Pod longer to decompress.

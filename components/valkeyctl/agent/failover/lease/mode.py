@@ -45,6 +45,8 @@ class LeaseFailover(FailoverMode):
 
     When `VALKEY_AUTOMATIC_FAILOVER` is set, this is the only part of the agent that promotes a server. The reconciler
     then plans with `external_election` and `last_primary=holder`, and neither promotes nor switches over.
+
+    `ReplicationAgent` calls `start`, whose thread "failover" repeats `LeaseController.run_pass`.
     """
 
     changes_roles = True

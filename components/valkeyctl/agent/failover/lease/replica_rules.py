@@ -1,4 +1,9 @@
-"""The rules for a member whose server is not a primary: promote it, transfer the Lease, or replicate. Pure."""
+"""The rules for a member whose server is not a primary: promote it, transfer the Lease, or replicate. Pure.
+
+Replacing a dead primary takes at least two passes of the HA loop. In the first, `as_follower` returns `HoldLease` for
+the expired Lease. Once that write has succeeded, `as_holder` returns `PromoteSelf`, which `LeaseController` executes
+with `FencedServer.promote`.
+"""
 
 from __future__ import annotations
 

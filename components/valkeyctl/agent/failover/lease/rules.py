@@ -1,7 +1,7 @@
 """The decisions of Lease failover, as pure functions from a `LeaseState` to one `Action`.
 
 The entry point is `decide`. This module has the rules of a primary: renew the Lease, switch over, or demote. Those of
-other members are in `replica_rules`. The package docstring and ADR 15 give the safety argument.
+other members are in `replica_rules`, which replace a dead primary. ADR 15 gives the safety argument.
 """
 
 from __future__ import annotations
