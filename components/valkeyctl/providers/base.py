@@ -22,6 +22,12 @@ from valkeyctl.providers.run import Request, Run
 
 Props = dict[str, Any]
 
+#: Pulumi passes the stored properties to a refresh, so a corrected config has no effect on it.
+_STORED_CONNECTION_ADVICE = (
+    "A refresh uses the connection in Pulumi's state. If you have changed `context` or `kubeconfig` since the last "
+    "update, run `pulumi up --refresh --run-program` once."
+)
+
 
 class Provider(dynamic.ResourceProvider):
     """Base provider. Subclasses implement the hooks below, which have the semantics of Pulumi's methods.
@@ -153,11 +159,17 @@ class Provider(dynamic.ResourceProvider):
 
 
 def read_object(id_: str, props: Props, path: str, engine: Engine) -> dynamic.ReadResult:
-    """Return the result of `read` for a resource that is the object at `path`."""
+    """Return the result of `read` for a resource that is the object at `path`. Only warns if the request fails.
+
+    If the connection is unusable, the Kubernetes provider fails the refresh, and recommends `DELETE_UNREACHABLE`. The
+    warning therefore names the command that applies a changed connection.
+    """
     try:
         return dynamic.ReadResult(None if client_of(props).find(path) is None else id_, props)
     except ValkeyctlError as error:
-        engine.warn(str(error))
+        if isinstance(error, KubeError) and _may_be_gone(error):
+            error.remedy = f"{error.remedy}\n{_STORED_CONNECTION_ADVICE}".lstrip()
+        engine.warn(error.render())
         return dynamic.ReadResult(id_, props)
 
 

@@ -72,6 +72,10 @@ def test_pod_uses_its_service_account(tmp_path: Path, monkeypatch: pytest.Monkey
     assert (target.server, target.ca_pem, target.default_namespace) == ("https://[fd00::1]:443", "CA", "mine")
     assert credentials_of(target).current().authorization == "Bearer t1"
     assert resolve(None, None).server == "https://[fd00::1]:443"
+    with pytest.raises(KubeconfigError) as raised:
+        resolve(None, "laptop")
+    assert "'laptop'" in raised.value.what
+    assert "remove `context`" in raised.value.remedy
 
 
 BROKEN: dict[str, tuple[str, str | None, str]] = {

@@ -75,8 +75,14 @@ def resolve(kubeconfig: str | None, context: str | None) -> ApiTarget:
     paths, origin = _paths(kubeconfig)
     found = [path for path in paths if path.is_file()]
     if not found:
-        if kubeconfig is None and context is None and (SERVICE_ACCOUNT / "token").is_file():
+        has_service_account = (SERVICE_ACCOUNT / "token").is_file()
+        if has_service_account and kubeconfig is None and context is None:
             return in_cluster()
+        if has_service_account:
+            raise KubeconfigError(
+                f"no kubeconfig at {origin}" + (f" for context '{context}'" if context else ""),
+                remedy="To use this Pod's ServiceAccount, remove `context` and `kubeconfig`.",
+            )
         raise KubeconfigError(
             f"no kubeconfig at {origin}",
             remedy="Set $KUBECONFIG or the kubeconfig in the stack's connection, or run in a Pod with a "
