@@ -1,0 +1,52 @@
+# Runs `pulumi up --refresh` on stacks/Pulumi.dev.yaml every ten minutes, with the Pulumi Kubernetes Operator 2.9.
+# Read docs/how-to/reconcile-continuously.md first. It lists the Role and the Secret that these objects need.
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: valkey-deployer, namespace: valkey-dev}
+---
+# The Role is that of docs/how-to/grant-permissions.md.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: valkey-deployer-operator, namespace: valkey-dev}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: valkey-deployer}
+subjects:
+  - {kind: ServiceAccount, name: valkey-deployer, namespace: valkey-dev}
+---
+# The Pod that runs Pulumi authenticates the operator's requests with a TokenReview and a SubjectAccessReview.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: valkey-dev-deployer-auth-delegator}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:auth-delegator"}
+subjects:
+  - {kind: ServiceAccount, name: valkey-deployer, namespace: valkey-dev}
+---
+apiVersion: pulumi.com/v1
+kind: Stack
+metadata: {name: valkey, namespace: valkey-dev}
+spec:
+  serviceAccountName: valkey-deployer
+  # Your copy of this repository. For a private one, add `gitAuth`.
+  projectRepo: https://git.example.com/platform/valkey.git
+  branch: main
+  stack: dev
+  backend: s3://my-pulumi-state
+  # A wrong backend must be an error. A new, empty stack of the same name would adopt the instances.
+  useLocalStackOnly: true
+
+  # Update even if the branch has no new commit, so that manual changes are reverted.
+  refresh: true
+  continueResyncOnCommitMatch: true
+  resyncFrequencySeconds: 600
+  # Deleting this object must not delete the instances.
+  destroyOnFinalize: false
+
+  envRefs:
+    # The operator installs only requirements.txt, and not the checkout's own packages.
+    PYTHONPATH: {type: Literal, literal: {value: /share/workspace/components}}
+    # Add the credentials of the backend in the same way, unless the ServiceAccount has a workload identity.
+    PULUMI_CONFIG_PASSPHRASE: {type: Secret, secret: {name: pulumi, key: passphrase}}
+  workspaceTemplate:
+    spec:
+      image: pulumi/pulumi:3.276.0-nonroot
+      resources:
+        requests: {cpu: 100m, memory: 1Gi}
