@@ -260,7 +260,9 @@ def _sidecar_resources(args: SentinelArgs) -> SentinelResources:
 
     If the user has set the Sentinel's resources, it gets the same, because those satisfy the user's LimitRange.
     """
-    return _SIDECAR_RESOURCES if args.resources == DEFAULT_RESOURCES else args.resources
+    # Two models with the same values differ if only one of them spells out a default.
+    has_default_values = args.resources.model_dump() == DEFAULT_RESOURCES.model_dump()
+    return _SIDECAR_RESOURCES if has_default_values else args.resources
 
 
 def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
