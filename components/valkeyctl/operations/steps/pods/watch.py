@@ -116,7 +116,7 @@ def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
     names = join_names([pod.pod for pod in pods], 4)
     remedy = as_remedy(suggest_fixes(pods) or ["check the Pods with `kubectl describe pod`"])
     if any(pod.reason not in (*NO_WORKLOAD_REASONS, SCALED_DOWN, NOT_SELECTED, DATA_DAMAGED) for pod in pods):
-        remedy += " Then run `pulumi up` again, which replaces these Pods."
+        remedy += " If a config change caused this, revert it. Then run `pulumi up` again, which replaces these Pods."
     # Pods that only lack their selector labels are running, but discovery cannot find them.
     summary = (
         "Pods do not match their StatefulSet's selector"
