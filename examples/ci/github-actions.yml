@@ -141,6 +141,7 @@ jobs:
     steps: *deploy
 
   # Fail if the live resources differ from the Pulumi state or from the main branch. Changes nothing.
+  # The preview comes first, because only its output names the changed fields.
   drift:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
@@ -169,5 +170,5 @@ jobs:
           echo "KUBECONFIG=$RUNNER_TEMP/kubeconfig" >> "$GITHUB_ENV"
       - name: drift
         run: |
-          pulumi refresh --stack "$STACK" --preview-only --expect-no-changes --non-interactive
           pulumi preview --stack "$STACK" --expect-no-changes --non-interactive
+          pulumi refresh --stack "$STACK" --preview-only --expect-no-changes --non-interactive

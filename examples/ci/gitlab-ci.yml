@@ -90,6 +90,7 @@ up-prod:
   variables: {STACK: prod}
 
 # Fail if the live resources differ from the Pulumi state or from the main branch. Changes nothing.
+# The preview comes first, because only its output names the changed fields.
 drift:
   extends: .pulumi
   stage: drift
@@ -100,5 +101,5 @@ drift:
       - STACK: [dev, staging, prod]
   environment: {name: $STACK-preview, action: verify}
   script:
-    - pulumi refresh --stack "$STACK" --preview-only --expect-no-changes --non-interactive
     - pulumi preview --stack "$STACK" --expect-no-changes --non-interactive
+    - pulumi refresh --stack "$STACK" --preview-only --expect-no-changes --non-interactive

@@ -17,8 +17,8 @@ COMMANDS = {
     "preview": f"set -o pipefail; {PREVIEW} 2>&1 | tee preview.log",
     "up": 'pulumi up --stack "$STACK" --yes --non-interactive '
     '--policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"',
-    "drift": 'pulumi refresh --stack "$STACK" --preview-only --expect-no-changes --non-interactive\n'
-    'pulumi preview --stack "$STACK" --expect-no-changes --non-interactive',
+    "drift": 'pulumi preview --stack "$STACK" --expect-no-changes --non-interactive\n'
+    'pulumi refresh --stack "$STACK" --preview-only --expect-no-changes --non-interactive',
 }
 
 
