@@ -169,3 +169,10 @@ def test_shard_counts_as_drained_despite_unscheduled_pod() -> None:
     assert drained_shards(ClusterState(world.spec, world.view(for_s=1.0))) == (), "a briefly absent Pod may return"
     all_absent = View({member: Absent(member, 60.0) for member in (*world.spec.members, *leaving)})
     assert drained_shards(ClusterState(world.spec, all_absent)) == (), "no node confirms that the shard is empty"
+
+
+def test_replacement_of_a_crashed_pod_does_not_call_it_running(fake: FakeApi) -> None:
+    store(fake, deployment(0), deployment_pod(0))
+    (state,) = read_pod_states(discovery_of(fake), [MEMBER])
+    line = evict.describe_replacement(replace(state, phase="Running", reason=""), Replace((MEMBER,), not_running=True))
+    assert line == "s0-0: replaced Pod that was not running (its container was down)"

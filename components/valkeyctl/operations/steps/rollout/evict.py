@@ -152,8 +152,11 @@ def is_refused_by(reason: str, budget: str, *, or_shard: bool = True) -> bool:
 
 def describe_replacement(pod: PodState, step: Replace) -> str:
     """Return the log line for a Pod that `step` has removed."""
-    detail = f" that was not running ({pod.reason or pod.phase})" if step.not_running else ""
-    return f"{pod.member}: replaced Pod{detail}"
+    if not step.not_running:
+        return f"{pod.member}: replaced Pod"
+    # A Pod keeps the phase Running while its container is down.
+    reason = pod.reason or ("its container was down" if pod.phase == "Running" else pod.phase)
+    return f"{pod.member}: replaced Pod that was not running ({reason})"
 
 
 _POD_CACHE_S = 1.0
