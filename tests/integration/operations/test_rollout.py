@@ -98,7 +98,7 @@ def test_stuck_rollout_stops_at_first_pod_and_fixed_template_recovers(
     output = str(raised.value)
     assert "Pods cannot start: sessions-s0-1" in output, "the stuck Pod fails the update, not the timeout"
     assert f"sessions-s0-1: {reason} ({message})" in output
-    assert "will fail to start if they restart before this is fixed: s0-0 (only reachable copy)" in output
+    assert "may fail to start if they restart before this is fixed: s0-0 (only reachable copy)" in output
     assert "s1-0 (primary)" in output
     assert list(env.sets.revisions().values()).count(BAD) == 1, "the rollout stops at the first Pod"
 

@@ -273,6 +273,7 @@ def test_restart_warning_lists_only_copies_first() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     pods = {**rollout.pods, S11: replace(rollout.pods[S11], outdated=False, server_running=False)}
     output = restart_warning(ObservedCluster(rollout.spec, absent(rollout.world.view(), S11)), pods)
+    assert "may fail to start" in output, "a new Pod without a running server may only be starting"
     assert "s1-0 (only reachable copy), s0-0 (primary), s2-0 (primary), s0-1, s2-1" in output
     assert restart_warning(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods) == "", (
         "no new Pod has failed"

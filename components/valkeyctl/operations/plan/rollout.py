@@ -423,9 +423,9 @@ def _describe_order(entry: _OutdatedShard, final_primary: Member | None) -> Iter
 
 
 def restart_warning(instance: ObservedInstance, pods: Pods) -> str:
-    """Return a warning that lists the outdated Pods that would fail if they restarted now, or "" if there are none.
+    """Return a warning that lists the outdated Pods that may fail if they restart now, or "" if there are none.
 
-    This applies when a Pod with the latest template cannot start. Members that are the only reachable copy of their
+    This applies while a Pod with the latest template runs no server. Members that are the only reachable copy of their
     shard are listed first, then primaries.
     """
     new_pods_fail = any(pod.exists and not pod.needs_replacement and not pod.server_running for pod in pods.values())
@@ -439,6 +439,6 @@ def restart_warning(instance: ObservedInstance, pods: Pods) -> str:
     notes = dict.fromkeys(primaries, " (primary)") | dict.fromkeys(only_copies, " (only reachable copy)")
     outdated.sort(key=lambda member: (member not in only_copies, member not in primaries, member))
     return (
-        "These Pods still run the previous template, and will fail to start if they restart before this is fixed: "
+        "These Pods still run the previous template, and may fail to start if they restart before this is fixed: "
         + ", ".join(f"{member}{notes.get(member, '')}" for member in outdated)
     )
