@@ -1,11 +1,15 @@
-"""A template whose servers or Sentinels start and synchronize, and exit a while later. The steps run in order."""
+"""A template whose servers or Sentinels start and synchronize, and exit a while later. Then a template that works.
+
+The steps run in order.
+"""
 
 from typing import Any
 
 import pytest
 
 from tests.e2e.changes.steps import deploy
-from tests.e2e.harness import replication
+from tests.e2e.harness import probe, pubsub, replication
+from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
 from tests.e2e.harness.kube import Object, eventually
 from tests.e2e.harness.program import Result
@@ -96,3 +100,21 @@ def test_revert_replaces_only_the_new_pods(deployment: Deployment[Any], module_s
     assert not any(map(is_broken, reverted))
     assert before <= old_uids(reverted)
     deployment.assert_nothing_lost()
+
+
+def test_switchovers_and_a_good_rollout_lose_no_published_message(deployment: Deployment[Any]) -> None:
+    stack = deployment.stack
+    cluster: Cluster = deployment.instances[0]
+    nodes = cluster.healed()
+    targets = {str(shard): int(probe.replica_of(nodes, shard).pod[-1]) for shard in probe.layout(nodes)}
+    with pubsub.clients_on_every_node(cluster) as clients:
+        stack.merge(cluster.name, primaries=targets)
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+        stack.merge(cluster.name, primaries=None, restart="now")
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+
+    assert sum(1 for client in clients if client.received) >= 2 * len(nodes), "each old and each new Pod had a client"
+    assert pubsub.lost_messages(clients) == []
+    for pod in nodes:
+        assert probe.command(cluster.kube, stack.namespace, pod, "CONFIG GET cluster-ping-interval").split()[1] == "0"
+    stack.run("preview", "--expect-no-changes")
