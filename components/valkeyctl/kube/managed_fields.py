@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.kube.api.objects import Object, annotation_of, terminating
-from valkeyctl.kube.labels import FORCE_ANNOTATION, IGNORED_ANNOTATION, MANAGER
+from valkeyctl.kube.labels import FORCE_ANNOTATION, IGNORED_ANNOTATION, INSTANCE_LABEL, MANAGER, job_status_name
 
 #: The keys from the root of an object to a field: `f:<name>` in a map, and `k:<JSON>` or `v:<JSON>` in a list.
 FieldPath = tuple[str, ...]
@@ -52,12 +52,14 @@ _SHARED_FIELDS = (
 )
 #: The fields that controllers rightly set, but that are a manual change if kubectl has set them.
 _CONTROLLER_FIELDS = (
-    "spec.externalIPs",
     "spec.loadBalancerIP",
     "spec.template.metadata",
     "spec.jobTemplate.metadata",
     "spec.jobTemplate.spec.template.metadata",
 )
+#: A load balancer's controller may also set this field, as OpenShift does. On any other Service, it opens a way in.
+_EXTERNAL_IPS = "spec.externalIPs"
+_LOAD_BALANCER_ADDRESS = ("f:status", "f:loadBalancer", "f:ingress")
 #: One step of a Pulumi property path: a quoted key, a list index, or a plain key.
 _PATH_STEP = re.compile(r'\["((?:[^"\\]|\\.)*)"\]|\[(\d+|\*)\]|([^.\[\]]+)')
 
@@ -89,11 +91,21 @@ def manual_changes(item: Object, ignored: Sequence[str] = ()) -> list[ManualChan
     `ignored` are further Pulumi property paths to leave out, besides those in the object's `IGNORED_ANNOTATION`. The
     result is empty for an object that Pulumi's Kubernetes provider does not write.
     """
+    if is_untracked(item):
+        return [ManualChange(("f:metadata", "f:managedFields"), "an unknown client")]
     return [
         ManualChange(path, str(entry.get("manager")), str(entry.get("time") or ""))
         for entry, paths in _changed_paths(item, ignored)
         for path in paths
     ]
+
+
+def is_untracked(item: Object) -> bool:
+    """Return whether the `managedFields` of one of Pulumi's objects were cleared.
+
+    The API server then records no change to the object until the next server-side apply, so any field may be changed.
+    """
+    return _is_compared(item) and not _entries(item)
 
 
 def with_changes_released(item: Object, ignored: Sequence[str] = ()) -> list[Object]:
@@ -125,6 +137,34 @@ def is_pulumi_manager(entry: Object) -> bool:
     return entry.get("operation") == "Apply" and str(entry.get("manager")).startswith(_PULUMI_PREFIX)
 
 
+def owns(entry: Object, path: FieldPath) -> bool:
+    """Return whether an entry of `managedFields` contains the field at `path`."""
+    fields: Object | None = entry.get("fieldsV1")
+    for key in path:
+        fields = (fields or {}).get(key)
+    return fields is not None
+
+
+def _is_compared(item: Object) -> bool:
+    """Return whether Pulumi declares the object's content. A revert would erase the records of the backup Jobs."""
+    metadata = item["metadata"]
+    instance = (metadata.get("labels") or {}).get(INSTANCE_LABEL, "")
+    is_job_status = metadata.get("name") == job_status_name(instance)
+    return bool(annotation_of(item, FORCE_ANNOTATION)) and not is_job_status and not terminating(item)
+
+
+def _applied_annotation(item: Object, key: str) -> str:
+    """Return an annotation's value if a server-side apply has set it, so that `kubectl annotate` hides no change."""
+    path = ("f:metadata", "f:annotations", f"f:{key}")
+    is_applied = any(entry.get("operation") == "Apply" and owns(entry, path) for entry in _entries(item))
+    return annotation_of(item, key) if is_applied else ""
+
+
+def _controller_fields(item: Object) -> tuple[str, ...]:
+    has_load_balancer = any(owns(entry, _LOAD_BALANCER_ADDRESS) for entry in _entries(item))
+    return (*_CONTROLLER_FIELDS, _EXTERNAL_IPS) if has_load_balancer else _CONTROLLER_FIELDS
+
+
 def _entries(item: Object) -> list[Object]:
     return item["metadata"].get("managedFields") or []
 
@@ -132,12 +172,12 @@ def _entries(item: Object) -> list[Object]:
 def _is_own(entry: Object, item: Object) -> bool:
     manager = str(entry.get("manager"))
     is_valkeyctl = manager == MANAGER or manager.startswith(f"{MANAGER}-")
-    return is_valkeyctl or is_pulumi_manager(entry) or manager == annotation_of(item, _MANAGER_ANNOTATION)
+    return is_valkeyctl or is_pulumi_manager(entry) or manager == _applied_annotation(item, _MANAGER_ANNOTATION)
 
 
 def _changed_paths(item: Object, ignored: Sequence[str]) -> list[tuple[Object, list[FieldPath]]]:
     """Return each entry of another field manager with its manual changes. Writes to a subresource do not count."""
-    if not annotation_of(item, FORCE_ANNOTATION) or terminating(item):
+    if not _is_compared(item):
         return []
     foreign = [entry for entry in _entries(item) if not _is_own(entry, item) and not entry.get("subresource")]
     if not foreign:
@@ -146,11 +186,12 @@ def _changed_paths(item: Object, ignored: Sequence[str]) -> list[tuple[Object, l
     for entry in _entries(item):
         if _is_own(entry, item):
             own = _union(own, entry.get("fieldsV1") or {})
-    kept = (*_SHARED_FIELDS, *ignored, *annotation_of(item, IGNORED_ANNOTATION).split())
+    kept = (*_SHARED_FIELDS, *ignored, *_applied_annotation(item, IGNORED_ANNOTATION).split())
     result: list[tuple[Object, list[FieldPath]]] = []
     for entry in foreign:
         is_kubectl = str(entry.get("manager")).startswith(_KUBECTL)
-        allowed = kept if is_kubectl or entry.get("manager") == _ADOPTED_MANAGER else (*kept, *_CONTROLLER_FIELDS)
+        may_be_controller = not is_kubectl and entry.get("manager") != _ADOPTED_MANAGER
+        allowed = (*kept, *_controller_fields(item)) if may_be_controller else kept
         patterns = [_parse_path(path) for path in allowed]
         result.append((entry, list(_foreign_paths(entry.get("fieldsV1") or {}, own, patterns))))
     return result

@@ -15,7 +15,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.api.objects import AddedMetadata, Object, annotation_of, owner_of, path_of, terminating
 from valkeyctl.kube.labels import FORCE_ANNOTATION, OWNER_ANNOTATION, REVISION_ANNOTATION
-from valkeyctl.kube.managed_fields import is_pulumi_manager
+from valkeyctl.kube.managed_fields import is_pulumi_manager, owns
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
 
 #: The kinds in an instance that belong to no namespace.
@@ -189,8 +189,8 @@ def prune_stale_managed_fields(api: Api, namespace: str, workloads: Iterable[Obj
     for workload in workloads:
         name = str(workload["metadata"]["name"])
         managers: list[Object] = workload["metadata"].get("managedFields") or []
-        full_managers = [entry for entry in managers if is_pulumi_manager(entry) and _owns(entry, _SELECTOR)]
-        previous = [str(entry["manager"]) for entry in full_managers if not _owns(entry, _REVISION)]
+        full_managers = [entry for entry in managers if is_pulumi_manager(entry) and owns(entry, _SELECTOR)]
+        previous = [str(entry["manager"]) for entry in full_managers if not owns(entry, _REVISION)]
         if len(previous) == len(full_managers):
             continue
         minimal: Object = {
@@ -203,13 +203,6 @@ def prune_stale_managed_fields(api: Api, namespace: str, workloads: Iterable[Obj
             minimal["spec"] = {"volumeClaimTemplates": claims}
         for manager in previous:
             api.apply(workload_path(kind_of(workload), namespace, name), minimal, manager=manager)
-
-
-def _owns(manager: Object, field: Iterable[str]) -> bool:
-    fields: Object | None = manager.get("fieldsV1")
-    for key in field:
-        fields = (fields or {}).get(key)
-    return fields is not None
 
 
 #: Longer than the termination grace period of a server with a volume.

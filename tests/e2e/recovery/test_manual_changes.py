@@ -198,6 +198,24 @@ def test_changes_of_every_client_are_reverted(stack: Stack, kube: Kube) -> None:
     stack.run("preview", "--expect-no-changes")
 
 
+def test_changes_that_hide_their_field_manager_are_reverted(stack: Stack, kube: Kube) -> None:
+    namespace, before = stack.namespace, pod_uids(kube, stack)
+    for target in ("networkpolicy/cache", "statefulset/cache-s0", "service/cache-ro"):
+        patch(kube, stack, target, {"metadata": {"managedFields": [{}]}}, "--type=merge")
+    kube.kubectl(namespace, "annotate", "role/cache-agent", "valkeyctl/ignore-changes=rules")
+    kube.kubectl(namespace, "annotate", "rolebinding/cache-agent", "pulumi.com/patchFieldManager=kubectl-patch")
+    manual_edits.apply_edits(kube, namespace, "cache")
+    patch(kube, stack, "service/orders-ro", {"spec": {"externalIPs": ["192.0.2.8"]}}, "--field-manager=dashboard")
+
+    assert "NetworkPolicy cache: metadata.managedFields" in "\n".join(reported(stack))
+    stack.run("up", "--yes")
+    assert manual_edits.remaining_edits(kube, namespace, "cache") == []
+    assert "externalIPs" not in read(kube, stack, "services", "orders-ro")["spec"]
+    assert pod_uids(kube, stack) == before
+    assert reported(stack) == []
+    stack.run("preview", "--expect-no-changes")
+
+
 def test_only_the_pod_that_has_an_addition_is_replaced(stack: Stack, kube: Kube) -> None:
     namespace = stack.namespace
     replica = next(one["pod"] for one in statuses(stack)["cache"]["members"] if one["role"] == "replica")

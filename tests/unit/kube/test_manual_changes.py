@@ -4,11 +4,12 @@ import pytest
 
 from tests.unit.kube.managed_objects import PULUMI, entry, managed
 from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.labels import IGNORED_ANNOTATION
+from valkeyctl.kube.labels import IGNORED_ANNOTATION, INSTANCE_LABEL
 from valkeyctl.kube.managed_fields import manual_changes, with_changes_released
 
 PORT = 'k:{"port":6379,"protocol":"TCP"}'
 OTHER_PORT = 'k:{"port":80,"protocol":"TCP"}'
+MANAGER_ANNOTATION = "pulumi.com/patchFieldManager"
 SERVER = 'k:{"name":"server"}'
 LABEL: Object = {"f:metadata": {"f:labels": {"f:team": {}}}}
 SELECTOR: Object = {"f:spec": {"f:selector": {}}}
@@ -17,6 +18,12 @@ RESTART: Object = {"f:spec": {"f:template": {"f:metadata": {"f:annotations": {"f
 
 def in_server(fields: Object) -> Object:
     return {"f:template": {"f:spec": {"f:containers": {SERVER: fields}}}}
+
+
+def annotate(item: Object, key: str, value: str, manager: str, operation: str) -> None:
+    item["metadata"]["annotations"][key] = value
+    fields: Object = {"f:metadata": {"f:annotations": {f"f:{key}": {}}}}
+    item["metadata"]["managedFields"].append(entry(manager, fields, operation))
 
 
 DECLARED = entry(
@@ -87,8 +94,39 @@ def test_object_that_pulumi_does_not_write_has_no_changes() -> None:
 def test_ignored_field_is_no_change(path: str, fields: Object, *, is_ignored: bool) -> None:
     item = managed(DECLARED, entry("kubectl-edit", fields))
     assert (manual_changes(item, [path]) == []) is is_ignored
-    item["metadata"]["annotations"][IGNORED_ANNOTATION] = f"other {path}"
+    annotate(item, IGNORED_ANNOTATION, f"other {path}", PULUMI, "Apply")
     assert (manual_changes(item) == []) is is_ignored
+
+
+@pytest.mark.parametrize(("key", "value"), [(IGNORED_ANNOTATION, "spec"), (MANAGER_ANNOTATION, "kubectl-edit")])
+def test_annotation_that_was_added_by_hand_hides_nothing(key: str, value: str) -> None:
+    item = managed(DECLARED, entry("kubectl-edit", SELECTOR))
+    annotate(item, key, value, "kubectl-edit", "Update")
+    assert [change.field for change in manual_changes(item)] == ["spec.selector"]
+
+
+def test_program_can_name_its_field_manager() -> None:
+    item = managed(entry("team", SELECTOR, "Apply"))
+    annotate(item, MANAGER_ANNOTATION, "team", "team", "Apply")
+    assert manual_changes(item) == []
+
+
+def test_only_a_load_balancer_gets_external_addresses_from_a_controller() -> None:
+    addresses = entry("other", {"f:spec": {"f:externalIPs": {}}})
+    status = entry("other", {"f:status": {"f:loadBalancer": {"f:ingress": {}}}}) | {"subresource": "status"}
+    assert [change.field for change in manual_changes(managed(DECLARED, addresses))] == ["spec.externalIPs"]
+    assert manual_changes(managed(DECLARED, addresses, status)) == []
+
+
+@pytest.mark.parametrize("entries", [[], [entry("before-first-apply", {"f:data": {}})]], ids=["cleared", "reassigned"])
+def test_records_of_the_backup_jobs_are_never_reverted(entries: list[Object]) -> None:
+    item = managed(*entries)
+    item["metadata"] |= {"name": "cache-backup-status", "labels": {INSTANCE_LABEL: "cache"}}
+    assert manual_changes(item) == []
+
+
+def test_cleared_field_managers_are_a_change() -> None:
+    assert [change.field for change in manual_changes(managed())] == ["metadata.managedFields"]
 
 
 def test_only_the_changed_fields_pass_to_pulumi() -> None:

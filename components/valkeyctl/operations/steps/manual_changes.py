@@ -15,13 +15,17 @@ from collections.abc import Iterable, Iterator
 from valkeyctl.dataplane.model import join_names
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError
-from valkeyctl.kube.managed_fields import ManualChange, manual_changes, revert_key, with_changes_released
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import MANAGER
+from valkeyctl.kube.managed_fields import ManualChange, is_untracked, manual_changes, revert_key, with_changes_released
 from valkeyctl.kube.ownership import ObjectRef, kind_path
 from valkeyctl.operations.inputs.change import Change
 
 #: A write conflicts if a controller has updated the object's status since it was read.
 _WRITE_ATTEMPTS = 5
 _MAX_LISTED_FIELDS = 8
+#: Under the default manager, an apply would also claim the labels and annotations of the spec.
+_TRACKING_MANAGER = f"{MANAGER}-tracking"
 
 
 def describe(ref: ObjectRef, changes: Iterable[ManualChange]) -> str:
@@ -65,12 +69,21 @@ def _release(api: Api, namespace: str, ref: ObjectRef) -> None:
         item = api.find(path)
         if item is None or not manual_changes(item, ref.ignored):
             return
-        version = item["metadata"]["resourceVersion"]
-        metadata = {"resourceVersion": version, "managedFields": with_changes_released(item, ref.ignored)}
         try:
+            if is_untracked(item):
+                item = _resume_tracking(api, path, ref, item)
+            version = item["metadata"]["resourceVersion"]
+            metadata = {"resourceVersion": version, "managedFields": with_changes_released(item, ref.ignored)}
             api.merge(path, {"metadata": metadata})
         except ApiConflictError:
             if attempt == _WRITE_ATTEMPTS:
                 raise
         else:
             return
+
+
+def _resume_tracking(api: Api, path: str, ref: ObjectRef, item: Object) -> Object:
+    """Apply no field, and return the object. The API server assigns all fields to the manager `before-first-apply`."""
+    metadata = {"name": ref.name, "resourceVersion": item["metadata"]["resourceVersion"]}
+    empty = {"apiVersion": ref.api_version, "kind": ref.kind, "metadata": metadata}
+    return api.apply(path, empty, manager=_TRACKING_MANAGER)
