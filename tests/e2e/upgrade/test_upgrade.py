@@ -6,6 +6,7 @@ import re
 import shutil
 import statistics
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -112,6 +113,13 @@ def primaries(instance: Instance, pods: set[str]) -> list[str]:
     return [pod for pod in pods if probe.command(instance.kube, namespace, pod, "ROLE").startswith("master")]
 
 
+def has_primary(instance: Instance, pods: set[str]) -> bool:
+    """Return whether one of `pods` replies as a primary. A Sentinel's promotion closes the connection of that query."""
+    with suppress(AssertionError):
+        return bool(primaries(instance, pods))
+    return False
+
+
 def allow_one_eviction(instance: Instance) -> None:
     """Create a PodDisruptionBudget for the current Pods, so that no rollout gets far ahead of the others."""
     namespace, pods, labels = instance.stack.namespace, instance.pods(), {"held": instance.name}
@@ -169,7 +177,7 @@ def test_mixed_agents_fail_over_twice(deployment: Deployment[Any]) -> None:
                 survivors[instance.name] = pods - {primary}
             eventually(
                 "every killed primary has a successor",
-                lambda pods=survivors: all(primaries(one, pods[one.name]) for one in deployment.instances),
+                lambda pods=survivors: all(has_primary(one, pods[one.name]) for one in deployment.instances),
                 timeout_s=steps.TIMEOUT_S,
             )
             for instance in deployment.instances:
