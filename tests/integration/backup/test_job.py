@@ -157,7 +157,9 @@ def test_rehearsal_under_the_same_names_deletes_nothing_until_it_adopts_the_seri
     statuses["west"]["data"]["bootstrap"] = json.dumps({"state": "Complete", "origin": "latest", "backup": prod})
     _, rehearsal = create_in("west"), create_in("west")
     assert stored() == [prod, rehearsal]
-    assert run_in("east", "inspect", "--backup=latest").result["backup"] == prod
+    refusal = str(run_in("east", "inspect", "--backup=latest").error)
+    assert prod in refusal
+    assert rehearsal in refusal
 
     series = find_backup(job.storage, prod).series
     assert series in run_in("west", "create", "--adopt=00000000").error.remedy
