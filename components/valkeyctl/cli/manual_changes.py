@@ -32,6 +32,8 @@ KINDS = {
     "monitoring.coreos.com/v1": ("PodMonitor", "PrometheusRule"),
     CERT_MANAGER_API: ("Certificate",),
 }
+#: `status` lists these kinds anyway, and an equal request shares that response.
+_LISTED_IN_FULL = ("CronJob", "Deployment", "StatefulSet", "PodDisruptionBudget")
 
 
 def change_conditions(api: Api, namespace: str, instance: str, owner: str) -> list[Condition]:
@@ -65,7 +67,7 @@ def _is_selector_restored(api: Api, namespace: str, instance: str, service: str)
 def _list_kind(api: Api, namespace: str, instance: str, kind: tuple[str, str]) -> dict[ObjectRef, Object]:
     with suppress(KubeError):
         query = {"labelSelector": f"{INSTANCE_LABEL}={instance}"}
-        items = api.items(kind_path(*kind, namespace), query, metadata_only=True)
+        items = api.items(kind_path(*kind, namespace), query, metadata_only=kind[1] not in _LISTED_IN_FULL)
         return {ObjectRef(*kind, item["metadata"]["name"]): item for item in items}
     return {}
 

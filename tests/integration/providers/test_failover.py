@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
@@ -171,7 +172,7 @@ def test_overview_sends_no_request_twice(env: GroupEnv) -> None:
     (found,) = find_instances(connect(env.fake.kubeconfig, None), "valkey", "sessions")
     env.fake.seen.clear()
     assert overview(found, "direct").phase == "Ready"
-    assert sorted(env.fake.seen) == sorted(set(env.fake.seen))
+    assert [request for request, count in Counter(env.fake.seen).items() if count > 1] == []
 
 
 def test_preview_of_another_change_shows_the_repairs_that_evict_or_promote(
