@@ -14,10 +14,10 @@ from valkeyctl.dataplane.view import ReplicaLink
 from valkeyctl.operations.apply.publication import report_failure
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.plan.model import SpecOverrides
-from valkeyctl.operations.plan.rollout_model import RolloutOptions
+from valkeyctl.operations.plan.rollout_model import ObservedCluster
 from valkeyctl.operations.steps.rollout.crashes import CrashWatch
-from valkeyctl.operations.steps.rollout.execute import ClusterRollout
-from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError, RoomWatch
+from valkeyctl.operations.steps.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError
 
 REPLICA, EXTRA = Member(0, 1), Member(0, 2)
 DOWN = ReplicaLink(up=False, syncing=False, was_up=False)
@@ -40,12 +40,9 @@ def after(links: Sequence[ReplicaLink], member: Member = EXTRA) -> Deadline:
 def watch_pods(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Member] = ()) -> None:
     rollout = simulate_rollout(spec_of(1, 2))
     desired = SpecOverrides(temporary_replicas=1).apply_to(AssignmentInputs(replicas=1, extra_copy=mode))
-    session = Mock(desired=desired)
-    session.spec = rollout.spec
-    pods = [replace(pod, terminating=member in terminating) for member, pod in rollout.pods.items()]
-    replacer = Mock(session=session, reporter=Mock(deadline=deadline), room=RoomWatch(desired), pods=pods, outdated=[])
-    replacer.crashes = CrashWatch(deadline)
-    ClusterRollout(session, RolloutOptions(1), replacer, Mock()).watch_pods(rollout.spec, rollout.world.view())
+    pods = [replace(pod, outdated=False, terminating=member in terminating) for member, pod in rollout.pods.items()]
+    replacer = PodReplacer(Mock(desired=desired), Mock(), Mock(deadline=deadline), Mock(), CrashWatch(deadline), pods)
+    replacer.watch(ObservedCluster(rollout.spec, rollout.world.view(), desired.extra_members), members_missing=False)
 
 
 @pytest.mark.parametrize("member", [REPLICA, EXTRA])

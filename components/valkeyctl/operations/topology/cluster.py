@@ -38,7 +38,6 @@ from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.view import Role, View
-from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -330,12 +329,9 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
     def migrate_slots(self) -> None:
         """Join the new shards, and migrate the slots. Only an outdated Pod that holds this up is replaced."""
         self._pods.begin()
-        for _ in Poll("the slot migration", self._reporter.deadline, POLL_S):
-            view = self.run_loop(self._spec, self._plan_pass)
-            if not self._pods.outdated or isinstance(self._plan_repairs(self._spec, view), Done):
-                return
-            self._rollout.run_step(view)
-        raise self._pods.timeout_error("slots remain to migrate")
+        self.run_loop(self._spec, self._plan_pass)
+        if self._pods.outdated:
+            self._rollout.replace_blocking_pods()
 
     def reconcile(self) -> None:
         """Form or repair the cluster, and place its primaries.
@@ -363,12 +359,9 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
         )
 
     def _plan_pass(self, spec: Spec, view: View) -> ClusterPlan:
-        """Plan one pass of the reconcile loop. The loop ends early if an outdated Pod can be replaced."""
-        self._rollout.watch_pods(spec, view)
-        return self._rollout.filter_plan(spec, view, self._plan_repairs(spec, view))
-
-    def _plan_repairs(self, spec: Spec, view: View) -> ClusterPlan:
-        return plan(defer_migration_until_upgraded(spec, view, outdated=bool(self._pods.outdated)), view)
+        """Plan one pass of the reconcile loop. The loop ends early if a Pod is outdated, which takes a rollout."""
+        self._pods.watch(ObservedCluster(spec, view, self._desired.extra_members), members_missing=bool(view.missing))
+        return Done() if self._pods.outdated else plan(spec, view)
 
     def _plan_within_capacity(self, decide: ClusterPlanner, spec: Spec, view: View) -> ClusterPlan:
         """Return the plan of `decide`, and keep the view so that `check_interrupted` can find unreachable members."""

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
 from valkeyctl.dataplane.model import Member, join_names, pluralize, pod_name
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile.plan import Plan, PlanLine, Steps, lines_of
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, PlanLine, Steps, lines_of
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.election import decide_primary, settled_primary
@@ -473,9 +473,9 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
             delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
 
     def _plan_pass(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        """Plan one pass of the reconcile loop. The loop ends early if an outdated Pod can be replaced."""
-        self._rollout.watch_pods(spec, view)
-        return self._rollout.filter_plan(spec, view, plan(spec, view))
+        """Plan one pass of the reconcile loop. The loop ends early if a Pod is outdated, which takes a rollout."""
+        self._pods.watch(ObservedGroup(spec, view, self._desired.extra_members), members_missing=bool(view.missing))
+        return Done() if self._pods.outdated else plan(spec, view)
 
     def _begin_stage(self) -> None:
         request = pending_switchover(self._desired, self._reporter.status)

@@ -253,13 +253,20 @@ class PodReplacer:
             self.operation.check_interrupted()
             self.refresh()
 
-    def poll(self, *, members_missing: bool) -> None:
-        """Refresh the Pod state every `_POD_CACHE_S` seconds while a Pod is outdated or a member is missing.
+    def watch(self, instance: ObservedInstance, *, members_missing: bool) -> None:
+        """Check the Pods during a reconcile pass, and remove those that are stranded on a lost node.
 
-        Polling is needed because a Pod that fails on old settings reports CrashLoopBackOff only between restarts.
+        The Pod state is polled while a Pod is outdated or a member is missing, because a Pod that fails on old settings
+        reports CrashLoopBackOff only between restarts. Raises BlockedError if a new Pod has crashed, NoRoomError if the
+        extra copies must go, or KubeError.
         """
         if members_missing or self.outdated:
             self.refresh(if_older_than_s=_POD_CACHE_S)
+        # Pods that keep crashing may never be healthy all at once. `PodStartDeadline` reports one that cannot start.
+        self.crashes.check(pod for pod in self.crashes.new_pods(self.pods) if pod.ready)
+        self.replace_stranded(instance)
+        if instance.extra_copies:
+            self.room.check_syncs(self.reporter.deadline.failing_syncs, instance, rollout_pods(self.pods))
 
     def wait_for_controller(self) -> None:
         """Wait until the workloads' controller has observed the latest templates. Read-only.

@@ -42,7 +42,6 @@ from valkeyctl.operations.plan.rollout_model import (
     rollout_pods,
     serving_primary,
 )
-from valkeyctl.operations.plan.stranded import may_be_stranded
 from valkeyctl.operations.steps.pods.watch import SidecarWatch
 from valkeyctl.operations.steps.primary.switchover import GroupLoop
 from valkeyctl.operations.steps.rollout.canary import Canary
@@ -69,26 +68,6 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         self._sidecars = SidecarWatch()
         self._canary = Canary(replacer.discovery, replacer.reporter.deadline, replacer.crashes)
 
-    def watch_pods(self, spec: SpecT, view: ViewT) -> None:
-        """Refresh the Pod state during a reconcile pass, and remove the Pods that are stranded on a lost node.
-
-        Raises BlockedError if a new Pod has crashed, NoRoomError if the extra copies must go, or KubeError.
-        """
-        self._replacer.poll(members_missing=bool(view.missing))
-        # Pods that keep crashing may never be healthy all at once. `PodStartDeadline` reports one that cannot start.
-        crashes = self._replacer.crashes
-        crashes.check(pod for pod in crashes.new_pods(self._replacer.pods) if pod.ready)
-        if any(map(may_be_stranded, self._replacer.pods)):
-            self._replacer.replace_stranded(self._observed(spec, view))
-        if self._extra and (failing := self._replacer.reporter.deadline.failing_syncs):
-            self._replacer.room.check_syncs(failing, self._observed(spec, view), rollout_pods(self._replacer.pods))
-
-    def filter_plan(self, spec: SpecT, view: ViewT, planned: Plan[StepT]) -> Plan[StepT]:
-        """Return `planned`, or Done to end the reconcile loop as soon as an outdated Pod can be replaced."""
-        if isinstance(planned, Done) or not self._replacer.outdated:
-            return planned
-        return Done() if isinstance(self._next_step(spec, view), Replace) else planned
-
     def run(self) -> ViewT:
         """Replace Pods until none is outdated, and return the final observed state. Idempotent and resumable.
 
@@ -100,7 +79,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         poll = Poll("the rollout", float("inf"), POLL_S)
         for _ in poll:
             replacer.operation.check_interrupted()
-            view = self._reconcile(self._plan_pass)
+            view = self._reconcile(self._plan_until_replaceable)
             if not replacer.outdated:
                 return view
             if isinstance(step, Await):  # The watched view is enough to keep waiting, but not to act.
@@ -120,14 +99,24 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
                 poll.interval_s = POLL_S if isinstance(step, Finished) else 0.0
         raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
 
-    def run_step(self, view: ViewT) -> None:
-        """Take only the next step of the rollout, for an outdated Pod that holds up other work. Raises like `run`."""
-        self._replacer.reread()
-        self._execute(self._next_step(self._current_spec(), view), view)
+    def replace_blocking_pods(self) -> None:
+        """Reconcile to the end, and replace only the outdated Pods that hold that up. Raises like `run`."""
+        replacer = self._replacer
+        for _ in Poll("the slot migration", replacer.reporter.deadline, POLL_S):
+            view = self._reconcile(self._plan_until_replaceable)
+            if not replacer.outdated or isinstance(self._plan(self._current_spec(), view), Done):
+                return
+            replacer.reread()
+            self._execute(self._next_step(self._current_spec(), view), view)
+        raise replacer.timeout_error("slots remain to migrate")
 
-    def _plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
-        self.watch_pods(spec, view)
-        return self.filter_plan(spec, view, self._plan(spec, view))
+    def _plan_until_replaceable(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Return the reconcile plan, or Done to end the reconcile loop as soon as an outdated Pod can be replaced."""
+        self._replacer.watch(self._observed(spec, view), members_missing=bool(view.missing))
+        planned = self._plan(spec, view)
+        if isinstance(planned, Done) or not self._replacer.outdated:
+            return planned
+        return Done() if isinstance(self._next_step(spec, view), Replace) else planned
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
         replacer = self._replacer
