@@ -95,6 +95,16 @@ def test_force_deleted_primary_is_replaced_without_failure_detection(version: st
         assert writer.lost(SECOND) == []
 
 
+def test_force_deleted_primary_is_replaced_if_sigterm_precedes_the_watch_event(version: str) -> None:
+    with sentinel_group(version, replicas=1, down_after_ms=NEVER_MS) as (pods, _):
+        agent = pods.pods[FIRST].agent
+        assert agent is not None
+        agent.terminate()
+        time.sleep(0.1)
+        pods.force_delete(FIRST)
+        eventually(lambda: pods.settled(SECOND), pods, RESUME_TIMEOUT_S)
+
+
 @pytest.mark.parametrize("topology", [LEASE, MANUAL])
 def test_hook_does_not_promote_a_terminating_replica(version: str, topology: str) -> None:
     deletion = {"deletionTimestamp": "2100-01-01T00:00:00Z", "deletionGracePeriodSeconds": 60}

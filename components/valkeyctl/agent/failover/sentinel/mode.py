@@ -144,8 +144,12 @@ class SentinelMode(FailoverMode):
             force_failover(self.sentinels, self._desired.member_at, self._local.log)
 
     def before_agent_exit(self) -> None:
-        """If a primary's Pod was force-deleted, delay the agent's exit until the Sentinels stop reporting it."""
-        if self._local.pod_deleted.is_set() and self._group.last_upstream is None:
+        """If a primary's Pod may have been force-deleted, delay the agent's exit until the Sentinels replace it.
+
+        SIGTERM can arrive before the Pod's watch event. In an orderly termination, the server has exited by then.
+        """
+        may_be_force_deleted = self._local.pod_deleted.is_set() or self._local.monitor.state.serving
+        if may_be_force_deleted and self._group.last_upstream is None:
             Poll("a successor", SUCCESSOR_TIMEOUT_S, FAST_POLL_S).until(
                 lambda: self.sentinels.reported_primary(self.sentinels.query()) != self._env.member
             )
