@@ -37,11 +37,14 @@ class ElasticSets(StatefulSets):
     Attributes:
         room: The number of Pods that the scheduler can place.
         quota: The number of Pods that admission accepts. While it rejects one, the controller removes no other.
+        removal_delay_s: The seconds after which the controller deletes a surplus Pod.
         lock: Stops the controller while it is held.
     """
 
     room: int = 100
     quota: int = 100
+    removal_delay_s: float = 0.0
+    _surplus_since: dict[Member, float] = field(default_factory=dict[Member, float])
     _rejected: set[Member] = field(default_factory=set[Member])
     lock: threading.RLock = field(default_factory=threading.RLock)
     _pending: set[Member] = field(default_factory=set[Member])
@@ -81,13 +84,20 @@ class ElasticSets(StatefulSets):
         with self.lock:
             for member in (Member(shard, ordinal) for shard in self.shards for ordinal in range(MAX_SIZE)):
                 path = f"{PODS}/sessions-{member}"
-                if member.ordinal >= self.size(member.shard) and path in self.fake.objects and not self._rejected:
+                if self._is_due_for_removal(member) and path in self.fake.objects and not self._rejected:
                     self.fake.remove(path)
                 if path not in self.fake.objects:
                     self._pending.discard(member)
                     self._held_until.pop(member, None)
                     if member in self.fleet.directory():
                         self.fleet.servers[member].kill()
+
+    def _is_due_for_removal(self, member: Member) -> bool:
+        if member.ordinal < self.size(member.shard):
+            self._surplus_since.pop(member, None)
+            return False
+        since = self._surplus_since.setdefault(member, time.monotonic())
+        return time.monotonic() - since >= self.removal_delay_s
 
     def _run(self) -> None:
         while not self._stop.wait(0.05):

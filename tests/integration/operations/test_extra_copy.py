@@ -140,6 +140,12 @@ def test_crash_of_the_primary_loses_no_confirmed_write(instance: Instance, step:
     instance.roll_out()
 
 
+@pytest.mark.parametrize("architecture", ["failover"])
+def test_sentinels_forget_an_extra_copy_that_is_deleted_late(instance: Instance) -> None:
+    instance.sets.removal_delay_s = 5.0
+    instance.roll_out()
+
+
 def test_disabled_rollout_leaves_a_single_copy(instance: Instance) -> None:
     instance.after[REPLACED_REPLICA] = instance.crash_primary
     with pytest.raises(Exception, match="the primary has the only copy"):

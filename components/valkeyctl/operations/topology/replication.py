@@ -28,7 +28,7 @@ from valkeyctl.kube.endpointslices import ensure_endpoints, write_endpoints, wri
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
+from valkeyctl.kube.pods.state import NODE_LOST, PodState, read_pod_states
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     StartedSwitchover,
@@ -341,6 +341,11 @@ def target_disk_problem(view: ReplicationView, primary: Member, target: Member) 
     return candidate_disk_problem(candidate.disk_problem, current.disk_problem if current else "")
 
 
+def _is_gone(pod: PodState) -> bool:
+    """Return whether the Pod is deleted, or on a lost Kubernetes node, where its deletion would never finish."""
+    return not pod.exists or pod.reason == NODE_LOST
+
+
 class _UpdateLoop(GroupLoop):
     """The `GroupLoop` of an update, which also waits for the source, records the primary and routes the clients."""
 
@@ -490,7 +495,7 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
         reconcile_sentinels(self._loop)
 
     def _await_removed_pods(self) -> None:
-        """Wait for the Pods that a scale-in has deleted: Sentinels cannot forget a server that still replicates.
+        """Wait until the Pods of a scale-in are gone: Sentinels cannot forget a server that still replicates.
 
         After the timeout, the update continues, and the agents remove the Sentinels' entries later.
         """
@@ -498,7 +503,7 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
         leaving = self.session.spec.leaving
         if leaving:
             poll = Poll("the removed Pods to stop", REMOVED_PODS_TIMEOUT_S, POLL_S, self._context)
-            poll.until(lambda: all(pod.reason != TERMINATING for pod in read_pod_states(discovery, leaving)))
+            poll.until(lambda: all(map(_is_gone, read_pod_states(discovery, leaving))))
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:
         """Also add, correct or remove the zone hints."""
