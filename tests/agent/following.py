@@ -124,7 +124,7 @@ class FollowingPods(GroupPods):
             "timeout_s": 60.0,
             "credentials": system_credentials(INSTANCE),
             "workload_revision": self.revision,
-            "automatic_failover_s": self.desired.automatic_failover_s,
+            "automatic_failover_s": self.desired.as_group.replication.automatic_failover_s,
             "source": source,
             **more,
         }

@@ -118,7 +118,7 @@ class GroupPods(Pods):
     @property
     def environment(self) -> dict[str, str]:
         """The environment variables that a replication group's containers get in addition to a cluster's."""
-        lease_s = self.desired.automatic_failover_s
+        lease_s = self.desired.as_group.replication.automatic_failover_s
         return {
             "VALKEY_ARCHITECTURE": self.desired.architecture,
             **({} if lease_s is None else {"VALKEY_AUTOMATIC_FAILOVER": str(lease_s)}),
@@ -141,8 +141,10 @@ class GroupPods(Pods):
         api = self.api
         ensure_lease(api, NAMESPACE, INSTANCE, OWNER)
         ensure_status(api, NAMESPACE, INSTANCE, OWNER)
-        if self.desired.automatic_failover_s is not None:
-            ensure_primary_lease(api, NAMESPACE, INSTANCE, OWNER, duration_s=self.desired.automatic_failover_s)
+        if self.desired.as_group.replication.automatic_failover_s is not None:
+            ensure_primary_lease(
+                api, NAMESPACE, INSTANCE, OWNER, duration_s=self.desired.as_group.replication.automatic_failover_s
+            )
         ensure_endpoints(api, NAMESPACE, INSTANCE, OWNER, architecture=self.desired.architecture)
         workload = {"metadata": {"name": f"{INSTANCE}-s0", "uid": "set"}, "spec": {"replicas": len(self.spec.members)}}
         self.fake.put(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{INSTANCE}-s0", workload)

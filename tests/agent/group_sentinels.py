@@ -200,7 +200,7 @@ def _monitor(pods: GroupPods) -> Callable[[Member], None]:
     def monitor(primary: Member) -> None:
         environment = read_environment(pods.pods[primary].environment)
         local = fake_local(environment=environment, password=SYSTEM_PASSWORDS[OPERATOR].encode)
-        with closing(sentinel_reconciler(local, DnsCache(), pods.desired, pods.directory, primary)) as work:
+        with closing(sentinel_reconciler(local, DnsCache(), pods.desired.as_group, pods.directory, primary)) as work:
             loop.run(work, deadline_s=60)
 
     return monitor

@@ -83,7 +83,7 @@ from valkeyctl.kube.pods.orphans import mark_orphans
 from valkeyctl.kube.pods.placement import ToleranceCheck, placement_of, read_nodes, zones_of
 from valkeyctl.kube.pods.state import NO_WORKLOAD_REASONS, PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
-from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, published_release, read_desired_state
+from valkeyctl.kube.records.desired_state import DesiredCluster, DesiredState, published_release, read_desired_state
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     PrimaryChange,
@@ -321,7 +321,7 @@ def _overview(found: FoundInstance, transport: str) -> Overview:
             result = _current(recorded, found.status, observation, limits)
             result = replace(result, conditions=(*result.conditions, *guard, *_tolerance(found, result, observation)))
             result = _with_agent_checks(found, result, observation)
-    if (source := found.desired.source) is not None:
+    if (source := found.desired.as_group.replication.source) is not None:
         observed = None
         with suppress(ValkeyctlError):  # `problem` has the cause.
             observed = request_report(discovery, transport)
@@ -434,8 +434,8 @@ def _with_agent_checks(found: FoundInstance, current: Overview, observation: _Ob
     desired = found.desired
     is_ready = current.phase == Phase.READY
     pods = [one.endpoint.pod for one in observation.outcomes.values() if isinstance(one, NodeView | ServerView)]
-    is_manual = found.architecture == REPLICA and desired.automatic_failover_s is None
-    can_fail_over = desired.is_redundant and not is_manual and desired.source is None
+    is_manual = found.architecture == REPLICA and desired.as_group.replication.automatic_failover_s is None
+    can_fail_over = desired.is_redundant and not is_manual and desired.as_group.replication.source is None
     added = check_agents(found.api, found.namespace, pods).conditions(is_ready=is_ready, can_fail_over=can_fail_over)
     phase = str(Phase.DEGRADED) if is_ready and unhealthy_conditions(added) else current.phase
     return replace(current, phase=phase, conditions=(*current.conditions, *added))
@@ -520,7 +520,7 @@ class _Observation:
 
 def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _Observation:
     discovery = found.discovery
-    desired = found.desired
+    desired = found.desired.as_cluster
     detailed = _desired_spec(found)
     spec = Spec(
         found.instance,
@@ -547,16 +547,14 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
     namespace = found.namespace
     instance = found.instance
     discovery = found.discovery
-    desired = found.desired
+    desired = found.desired.as_group
     status = found.status
     credentials = dialer.credentials
     spec = replication_spec(desired, instance, status)
-    watch = trusted_sentinel_config(desired.monitored_by, namespace, instance)
-    members = GroupMembers(
-        namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced
-    )
+    watch = trusted_sentinel_config(desired.replication.monitored_by, namespace, instance)
+    members = desired.members_in(namespace, instance)
     access = None if watch is None else sentinel_access_of(watch, members, api, transport, credentials)
-    uses_lease = desired.automatic_failover_s is not None
+    uses_lease = desired.replication.automatic_failover_s is not None
     observed = observe_replication_group(
         spec,
         discovery,
@@ -607,10 +605,10 @@ def _desired_spec(found: FoundInstance) -> Spec | None:
         desired = read_desired_state(found.api, found.namespace, found.instance)
     except DesiredStateError:
         return None
-    return None if desired is None or desired.cluster is None else desired.spec
+    return None if desired is None or desired.cluster is None else desired.as_cluster.spec
 
 
-def _layout(desired: DesiredState) -> Layout:
+def _layout(desired: DesiredCluster) -> Layout:
     with suppress(InvalidSlotsError, ValueError):
         layout = desired.layout
         if len(layout) == desired.shards:

@@ -17,7 +17,7 @@ from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
+from valkeyctl.kube.records.desired_state import DesiredGroup, DesiredState, SentinelConfig
 
 PARTITION_GUIDE = "docs/troubleshooting.md#pod-network-partitions-in-the-replica-topology"
 
@@ -32,12 +32,14 @@ def eviction_commands(
     ordinals = {member.shard: member.ordinal for member, pod in servers.items() if pod.pod in primaries}
     if len(ordinals) < desired.shards:
         return []
+    cluster = desired.as_cluster.cluster
+    moves_primaries = desired.as_cluster.protects_majority or cluster.spread_primaries
     planner = MovePlanner(
         Placement({member: pod.node for member, pod in servers.items()}, zones),
         primaries=ordinals,
-        pinned=desired.primaries if desired.protects_majority or desired.spread_primaries else ordinals,
-        axes=desired.spread_primaries,
-        min_replicas=desired.replication.min_replicas_to_write if desired.replication else 0,
+        pinned=cluster.primary_ordinals if moves_primaries else ordinals,
+        axes=cluster.spread_primaries,
+        min_replicas=desired.as_group.replication.min_replicas_to_write,
     )
     return [_eviction_command(servers[member]) for member in planner.plan()]
 
@@ -85,7 +87,7 @@ def partition_advice(view: ReplicationView, placement: Placement, *, uses_lease:
     return [advice]
 
 
-def partition_warning(desired: DesiredState, primary: Member, placement: Placement) -> list[str]:
+def partition_warning(desired: DesiredGroup, primary: Member, placement: Placement) -> list[str]:
     """Warn if the primary may stay after its Kubernetes node or zone has lost only the Pod network, or return [].
 
     A node or zone that has every member gets no warning, because `FaultTolerant` covers it.
@@ -104,13 +106,13 @@ def partition_warning(desired: DesiredState, primary: Member, placement: Placeme
 
 
 def _partition_outcome(
-    desired: DesiredState, primary: Member, outside: Collection[Member], placement: Placement
+    desired: DesiredGroup, primary: Member, outside: Collection[Member], placement: Placement
 ) -> str:
     """Describe what happens to a primary that is cut off from the replicas `outside`, or return "" for a failover."""
-    uses_lease = desired.automatic_failover_s is not None and desired.source is None
-    if not uses_lease and not _has_tiebreaker(desired.monitored_by, placement):
+    uses_lease = desired.replication.automatic_failover_s is not None and desired.replication.source is None
+    if not uses_lease and not _has_tiebreaker(desired.replication.monitored_by, placement):
         return ""
-    needed = max(1, desired.replication.min_replicas_to_write if desired.replication else 0)
+    needed = max(1, desired.replication.min_replicas_to_write)
     if uses_lease and desired.replicas - len(outside) >= needed:
         return "is not replaced, because it still has a replica there. Spread the members further"
     if uses_lease and len(outside) <= needed:

@@ -62,7 +62,7 @@ def test_migration_over_capacity_is_previewed_refused_and_revertible(
     status = read_status(connect(env.fake.kubeconfig, None), "valkey", "sessions")
     assert status is not None
     assert status.desired is not None
-    assert describe_layout(status.desired.layout) == before["layout"], "the status reports the old layout"
+    assert describe_layout(status.desired.as_cluster.layout) == before["layout"], "the status reports the old layout"
     assert env.update(settings=low_memory)["layout"] == before["layout"]
     assert not any("migrate" in line for line in env.applied_steps())
 

@@ -59,7 +59,7 @@ def test_pause_stops_writes_before_pods_are_deleted(
         assert setting(env, member, "shutdown-on-sigterm") == "default"
         assert setting(env, member, "maxmemory") == "0", "directives unrelated to shutdown are left to the agents"
     assert stored_desired_state(env).paused
-    assert stored_desired_state(env).spec.formed
+    assert stored_desired_state(env).as_cluster.spec.formed
     assert json.loads(env.status["declared"])["paused"] is True
     assert not env.fake.objects[LEASE]["spec"]["holderIdentity"]
     # An update interrupted here repeats the step.

@@ -92,8 +92,8 @@ def test_desired_state_is_published_recreated_and_deleted(env: ClusterEnv) -> No
     reported = read_desired_state(connect(env.fake.kubeconfig, None), "valkey", "sessions")
     assert reported is not None
     assert (reported.owner, reported.port) == (OWNER, PORT)
-    assert reported.spec.formed, "the cluster has been Ready"
-    assert (reported.spec.persistent, reported.spec.takeover_after_s) == (True, 60.0)
+    assert reported.as_cluster.spec.formed, "the cluster has been Ready"
+    assert (reported.as_cluster.spec.persistent, reported.as_cluster.spec.takeover_after_s) == (True, 60.0)
     inputs = env.props(persistent=True, takeover_after_s=60.0)
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is False
     del env.fake.objects[DECLARED]

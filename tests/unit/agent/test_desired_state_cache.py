@@ -33,9 +33,9 @@ def test_copy_from_api_server_wins_until_the_mount_changes(cache: DesiredStateCa
     assert cache.current is None
     mount.write_text(render_desired_state(group(1)))
     cache.store(group(2))
-    assert cache.current == group(2)
+    assert cache.current == group(2).as_group
     mount.write_text(render_desired_state(group(3)))
-    assert cache.current == group(3)
+    assert cache.current == group(3).as_group
 
 
 @pytest.mark.parametrize("from_api", [None, group(1)], ids=["never read", "older copy"])
@@ -45,6 +45,6 @@ def test_last_state_outlasts_an_emptied_mount(
     """An interrupted destroy deletes the ConfigMap, and the mount stays empty for a minute after the next `up`."""
     cache.store(from_api)
     mount.write_text(render_desired_state(group(2)))
-    assert cache.current == group(2)
+    assert cache.current == group(2).as_group
     mount.unlink()
-    assert cache.current == group(2)
+    assert cache.current == group(2).as_group

@@ -116,5 +116,5 @@ def test_status_warns_before_a_partition_without_a_failover(members: str, sentin
         desired = group_state("owner", "sessions", "failover", len(nodes) - 1, sentinel=config)
         nodes |= {sentinel(ordinal): node for ordinal, node in enumerate(sentinels.split())}
     placement = Placement(nodes, {node: node[0] for node in nodes.values()})
-    warnings = partition_warning(desired, Member(0, 0), placement)
+    warnings = partition_warning(desired.as_group, Member(0, 0), placement)
     assert [expected in line for line in warnings] == ([True] if expected else [])

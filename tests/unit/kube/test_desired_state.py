@@ -107,7 +107,7 @@ def test_state_of_a_newer_release_is_read_without_its_unknown_keys(api: Api, fak
     fake.put(PATH, {"data": {KEY: state_json(release="99.1.0", users=["ann"])}})
     found = read_desired_state(api, "valkey", "sessions")
     assert found is not None
-    assert found.spec == Spec("sessions", 1, 0, planned_layout(1))
+    assert found.as_cluster.spec == Spec("sessions", 1, 0, planned_layout(1))
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,7 @@ def test_update_waits_for_all_load_balancers_and_publishes_their_addresses(monke
     published = parse_desired_state({"data": {KEY: render_desired_state(desired)}}, "t")
     assert published is not None
     addresses = {Member(0, 0): Address("2001:db8::1"), Member(0, 1): Address("lb.example.com")}
-    assert published.announced == desired.group.addresses == addresses
+    assert published.as_group.announced == desired.group.addresses == addresses
     assert endpoint_outputs(desired)["endpoints"]["external"] == {
         "s0-0": {"host": "2001:db8::1", "port": 6379, "uri": "valkey://[2001:db8::1]:6379"},
         "s0-1": {"host": "lb.example.com", "port": 6379, "uri": "valkey://lb.example.com:6379"},

@@ -77,7 +77,7 @@ class DelegatedSwitchover:
         compromised server container can sign a request. Without this check, it could obtain the password that way.
         """
         desired = self._group.desired.current
-        config = None if desired is None else desired.sentinel_config
+        config = None if desired is None else desired.replication.sentinel
         known = dict(enumerate(self._local.environment.sentinels if config is None else config.addresses))
         for sentinel in planned.sentinels:
             at = known.get(sentinel.ordinal)

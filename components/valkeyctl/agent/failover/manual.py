@@ -12,14 +12,14 @@ from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import CommonState
 
 PEER_WAIT_S = 1.0
 """Seconds to wait for the peers' statuses. The wait is short because the primary can also be set after the start."""
 
 
 def start_as(  # noqa: PLR0911  (one return per case)
-    desired: DesiredState | None, me: MemberStatus, peers: PeerStatuses, waited_s: float, *, was_replica: bool
+    desired: CommonState | None, me: MemberStatus, peers: PeerStatuses, waited_s: float, *, was_replica: bool
 ) -> StartAs | DelayStart:
     """Decide how a server starts in manual mode. Pure.
 
@@ -46,7 +46,7 @@ def start_as(  # noqa: PLR0911  (one return per case)
     return StartAs("no member reports a primary")
 
 
-def _start_single_member(desired: DesiredState, me: MemberStatus) -> StartAs:
+def _start_single_member(desired: CommonState, me: MemberStatus) -> StartAs:
     """Start the only member as the primary, unless its persistent volume has lost its data."""
     if desired.persistent and me.data.kind is DataKind.NONE:
         return StartAs("its volume is empty, but the instance was Ready before")

@@ -10,7 +10,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state
+from valkeyctl.kube.records.desired_state import KEY, DesiredGroup, DesiredState, parse_desired_state
 
 SOURCE_MARKER = "has-source"
 """The file that exists while the API server's copy has a source. It outlives the agent, and the mounted copy may not
@@ -25,9 +25,9 @@ def read_mounted_state(environment: Environment) -> DesiredState | None:
         return None
 
 
-def has_source(environment: Environment, state: DesiredState | None) -> bool:
+def has_source(environment: Environment, state: DesiredGroup | None) -> bool:
     """Return whether a source is set in `state`, or in the desired state that was last read from the API server."""
-    return (state is not None and state.source is not None) or (environment.run / SOURCE_MARKER).exists()
+    return (state is not None and state.replication.source is not None) or (environment.run / SOURCE_MARKER).exists()
 
 
 @lru_cache(maxsize=1)  # The file is read many times per second, and rarely changes.
@@ -46,24 +46,24 @@ class DesiredStateCache:
         self._environment = environment
         self._peers = peers
         self._marker = environment.run / SOURCE_MARKER
-        self._from_api: DesiredState | None = None
-        self._mounted: DesiredState | None = None
-        self._mounted_at_read: DesiredState | None = None
+        self._from_api: DesiredGroup | None = None
+        self._mounted: DesiredGroup | None = None
+        self._mounted_at_read: DesiredGroup | None = None
         self.empty = False
         """Whether the instance's status, when last read, reported a dataset without keys."""
 
     def store(self, state: DesiredState | None) -> None:
         """Store a desired state that was read from the API server. None and a cluster's state are ignored."""
         if state is not None and state.replication is not None:
-            self._from_api, self._mounted_at_read = state, self._read_mounted()
+            self._from_api, self._mounted_at_read = state.as_group, self._read_mounted()
             with suppress(OSError):
-                if state.source is None:
+                if state.replication.source is None:
                     self._marker.unlink(missing_ok=True)
                 else:
                     self._marker.touch()
 
     @property
-    def current(self) -> DesiredState | None:
+    def current(self) -> DesiredGroup | None:
         """Return the latest known desired state, or None if there is none."""
         mounted = self._read_mounted()
         return mounted if self._from_api is None or mounted != self._mounted_at_read else self._from_api
@@ -108,8 +108,8 @@ class DesiredStateCache:
         hosts = (*self._peers.addresses().items(), *external)
         return next((member for member, known in hosts if known == host), None)
 
-    def _read_mounted(self) -> DesiredState | None:
+    def _read_mounted(self) -> DesiredGroup | None:
         state = read_mounted_state(self._environment)
         if state is not None and state.replication is not None:
-            self._mounted = state
+            self._mounted = state.as_group
         return self._mounted

@@ -50,13 +50,13 @@ class ReplicationGroup:
             return None
         spec = replication_spec(state, self._local.environment.instance, None, formed=state.formed)
         # An election compares the members' data, even if this copy of the desired state still names a source.
-        return replace(spec, primary=state.primary, empty=self.desired.empty, has_source=False)
+        return replace(spec, primary=state.replication.primary_ordinal, empty=self.desired.empty, has_source=False)
 
     @property
     def lease_failover_disabled(self) -> bool:
         """Return whether the spec is known and has no Lease failover."""
         state = self.desired.current
-        return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
+        return state is not None and (state.replication.automatic_failover_s is None or state.architecture != REPLICA)
 
     @property
     def placement(self) -> Placement:

@@ -74,7 +74,8 @@ class Readiness:
         """Return whether the server has data of a source that it cannot reach, and that may be lost for good."""
         if state.link_up or not state.has_keys or not state.outside_full_sync:
             return False
-        return has_source(self._local.environment, read_mounted_state(self._local.environment))
+        mounted = read_mounted_state(self._local.environment)
+        return has_source(self._local.environment, mounted and mounted.as_group)
 
     def _write_refusal(self, state: ServerState) -> str:
         """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""

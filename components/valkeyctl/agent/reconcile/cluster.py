@@ -30,7 +30,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import DesiredCluster
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 
 CLUSTER_TIMEOUT_S = 90.0
@@ -42,7 +42,7 @@ class ClusterHealer:
 
     _view: View
 
-    def __init__(self, reporter: ReconcileReporter) -> None:
+    def __init__(self, reporter: ReconcileReporter[DesiredCluster]) -> None:
         self._reporter = reporter
         self._dialer = reporter.dialer
         state = reporter.state
@@ -116,7 +116,7 @@ _POLL_S = 0.3
 class MajorityGuard:
     """One placement check under the reconcile Lease. It repairs nothing else, and makes at most one switchover."""
 
-    def __init__(self, reporter: ReconcileReporter, check: PlacementCheck) -> None:
+    def __init__(self, reporter: ReconcileReporter[DesiredCluster], check: PlacementCheck) -> None:
         self._reporter = reporter
         self._dialer = reporter.dialer
         self._check = check
@@ -129,14 +129,15 @@ class MajorityGuard:
         for _ in Poll("the cluster to match the spec", _SETTLE_TIMEOUT_S, _POLL_S):
             reporter.check_interrupted()
             view = observe(self._spec, reporter.endpoints(), self._dialer)
-            if roles := settled_roles(replace(self._spec, primaries=state.primaries), view):
+            if roles := settled_roles(replace(self._spec, primaries=state.cluster.primary_ordinals), view):
                 break
         else:
             return ReconcileResult(Outcome.POSTPONED, "the cluster does not match the spec")
         self._write_status(view)
         pods = read_pod_states(reporter.discovery, state.members)
         placement = placement_of(reporter.context.api, pods, known_zones=reporter.status.zones)
-        targets = majority_switchovers(roles, placement, state.spread_primaries) if state.protects_majority else []
+        axes = state.cluster.spread_primaries
+        targets = majority_switchovers(roles, placement, axes) if state.protects_majority else []
         if not targets:
             return ReconcileResult(Outcome.UNCHANGED)
         if obstacle := self._obstacle(targets[0], view, pods):
@@ -194,7 +195,7 @@ class MajorityGuard:
             reporter.write_status(status, not_ready_reason, "")
 
 
-def placement_needs_lease(api: Api, env: Environment, state: DesiredState, primaries: frozenset[Member]) -> bool:
+def placement_needs_lease(api: Api, env: Environment, state: DesiredCluster, primaries: frozenset[Member]) -> bool:
     """Return whether the majority is at risk, or `FaultTolerant` is outdated. Read-only. Raises KubeError."""
     if not state.is_redundant or (status := read_status(api, env.namespace, env.instance)) is None:
         return False
@@ -206,7 +207,7 @@ def placement_needs_lease(api: Api, env: Environment, state: DesiredState, prima
     return tolerance_in(status.conditions) != (fault_tolerance(placement, primaries),)
 
 
-def repair(context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+def repair(context: ReconcileContext, state: DesiredCluster, status: InstanceStatus) -> ReconcileResult:
     """Repair the cluster, or check its placement. Raises as `heal`."""
     reporter = ReconcileReporter.begin(context, state, status)
     if context.placement is not None:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Protocol
+from typing import Generic, Protocol
 
 from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileContext, ReconcileResult
 from valkeyctl.agent.server.tls import mounted_certificates
@@ -29,7 +29,7 @@ from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import read_pod_states
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import StateT
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_observed_status
 
 DESIRED_STATE_CHECK_S = 2.0
@@ -37,7 +37,7 @@ DESIRED_STATE_CHECK_S = 2.0
 
 
 @dataclass
-class ReconcileReporter(Operation):
+class ReconcileReporter(Operation, Generic[StateT]):
     """The discovery, cancellation and reporting of one reconcile under the Lease.
 
     Attributes:
@@ -49,7 +49,7 @@ class ReconcileReporter(Operation):
 
     context: ReconcileContext
     discovery: NamedMemberDiscovery
-    state: DesiredState
+    state: StateT
     status: InstanceStatus
     completed: tuple[str, ...] = ()
     completed_types: set[type | None] = field(default_factory=set[type | None])
@@ -57,7 +57,7 @@ class ReconcileReporter(Operation):
     _checked_at: float = field(default_factory=time.monotonic)
 
     @classmethod
-    def begin(cls, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileReporter:
+    def begin(cls, context: ReconcileContext, state: StateT, status: InstanceStatus) -> ReconcileReporter[StateT]:
         """Return the reporter of a reconcile toward `state`."""
         discovery = context.local.environment.discovery(context.api, state.members, skip_forbidden=True)
         return cls(context, discovery, state, status)
@@ -93,7 +93,7 @@ class ReconcileReporter(Operation):
         if time.monotonic() - self._checked_at >= DESIRED_STATE_CHECK_S:
             current = self.context.lock.read_desired_state()
             self._checked_at = time.monotonic()
-            if current != self.state:
+            if current != self.state.published(formed=self.state.formed):
                 raise ReconcileInterruptedError("the desired state has changed")
             self.context.lease.check()
 
@@ -181,7 +181,7 @@ class ReconcileReporter(Operation):
             return tuple(observed.conditions)
         if failure and (lines := describe_pod_problems(pods)):
             self.progress(f"Pod problems: {'; '.join(lines[:5])}")
-        check = ToleranceCheck(self.context.api, self.discovery.namespace, self.state, self.status.zones)
+        check = ToleranceCheck(self.context.api, self.discovery.namespace, self.state.published(), self.status.zones)
         tolerance = check.conditions(observed.phase, observed.primaries, pods)
         return (*observed.conditions, *pod_conditions(pods), *tolerance)
 
@@ -219,7 +219,7 @@ class Healer(Protocol):
         ...
 
 
-def heal(reconciler: Healer, reporter: ReconcileReporter) -> ReconcileResult:
+def heal(reconciler: Healer, reporter: ReconcileReporter[StateT]) -> ReconcileResult:
     """Reconcile the instance and report the result, while the Lease is held.
 
     Raises:

@@ -37,7 +37,7 @@ from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
 from valkeyctl.kube.labels import FAILOVER, replicas_service_name
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import DesiredGroup
 from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, replication_spec
 from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
 
@@ -88,7 +88,7 @@ SENTINEL_FALLBACK_TIMEOUT_S = 10.0
 """Seconds allowed for reconciling the Sentinels after the reconcile of the servers has failed."""
 
 
-def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
+def recreate_endpoints(context: ReconcileContext, state: DesiredGroup) -> None:
     """Create the base EndpointSlice if it was deleted. Raises KubeError."""
     env = context.local.environment
     if ensure_endpoints(
@@ -98,7 +98,7 @@ def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
         state.owner,
         architecture=state.architecture,
         family=env.ip_family,
-        zone_hints=state.has_zone_hints,
+        zone_hints=state.replication.zone_hints,
     ):
         context.local.log.warning(
             SOURCE, f"recreated EndpointSlice {replicas_service_name(env.instance)}: it was deleted"
@@ -111,7 +111,11 @@ class ReplicationHealer:
     _view: ReplicationView
 
     def __init__(
-        self, reporter: ReconcileReporter, local_status: StatusReporter, group: ReplicationGroup, mode: FailoverMode
+        self,
+        reporter: ReconcileReporter[DesiredGroup],
+        local_status: StatusReporter,
+        group: ReplicationGroup,
+        mode: FailoverMode,
     ) -> None:
         self._reporter = reporter
         self._dialer = reporter.dialer
@@ -127,7 +131,7 @@ class ReplicationHealer:
         self._spec = replace(spec, last_primary=last_primary, member_timeout_s=MEMBER_TIMEOUT_S)
         env = context.local.environment
         self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter, status.zones)
-        self._is_monitored = env.architecture == FAILOVER and state.source is None
+        self._is_monitored = env.architecture == FAILOVER and state.replication.source is None
         self._sentinel_report: SentinelReport | None = None
 
     def find_problems(self) -> Sequence[str] | None:

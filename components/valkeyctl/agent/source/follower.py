@@ -86,7 +86,8 @@ class SourceFollower:
         began_at = time.monotonic()
         cached = self._group.desired.current
         is_unsettled = _is_unsettled(self._monitor.state)
-        is_outdated = self._source != (cached and cached.source) or self.is_active != self._group.desired.has_source
+        cached_source = cached and cached.replication.source
+        is_outdated = self._source != cached_source or self.is_active != self._group.desired.has_source
         if refresh or is_unsettled or is_outdated or self._session:
             self._read_desired_state()
         if (source := self._source) is None:
@@ -113,9 +114,9 @@ class SourceFollower:
             self._log.warning(LOG_SOURCE, f"cannot read the desired state: {error.problem}")
             return
         self._group.desired.store(state)
-        if state is not None and state.source != self._source:
+        if state is not None and state.as_group.replication.source != self._source:
             self._close("the spec has changed")
-            self._source = state.source
+            self._source = state.as_group.replication.source
             self._latest = None
 
     def _query_peers(self) -> Mapping[Member, MemberStatus]:

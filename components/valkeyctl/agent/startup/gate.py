@@ -24,7 +24,7 @@ from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import CommonState
 
 IDLE_WAIT_S = 1.0
 RETRY_S = 0.1
@@ -182,6 +182,6 @@ class StartupGate:
             self._monitor.request_poll()
 
 
-def announce_external_address(environment: Environment, desired: DesiredState | None) -> None:
+def announce_external_address(environment: Environment, desired: CommonState | None) -> None:
     """Make the server start with its external address. If `desired` lacks it yet, the next reconcile sets it."""
     render.set_external_address(environment, desired.external_members.get(environment.member) if desired else None)

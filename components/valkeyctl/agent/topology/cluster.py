@@ -53,13 +53,13 @@ class ClusterReconcilePolicy(ReconcilePolicy):
         """Repair the cluster, or check its placement."""
         from valkeyctl.agent.reconcile import cluster  # noqa: PLC0415
 
-        return cluster.repair(context, state, status)
+        return cluster.repair(context, state.as_cluster, status)
 
     def placement_needs_lease(self, api: Api, state: DesiredState, primaries: frozenset[Member]) -> bool:
         """Return whether the placement of the `primaries` needs a reconcile. See `ReconcilePolicy`."""
         from valkeyctl.agent.reconcile import cluster  # noqa: PLC0415
 
-        return cluster.placement_needs_lease(api, self._environment, state, primaries)
+        return cluster.placement_needs_lease(api, self._environment, state.as_cluster, primaries)
 
 
 class ClusterAgent:

@@ -117,8 +117,8 @@ class ReplicationReconcilePolicy(ReconcilePolicy):
         """Recreate deleted EndpointSlices, and repair the group."""
         from valkeyctl.agent.reconcile import heal, replication  # noqa: PLC0415
 
-        replication.recreate_endpoints(context, state)
-        reporter = heal.ReconcileReporter.begin(context, state, status)
+        replication.recreate_endpoints(context, state.as_group)
+        reporter = heal.ReconcileReporter.begin(context, state.as_group, status)
         return heal.heal(replication.ReplicationHealer(reporter, self.status, self.group, self.mode), reporter)
 
     def on_desired_state(self, api: Api, state: DesiredState | None) -> None:

@@ -16,7 +16,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout
 from valkeyctl.dataplane.errors import InvalidSlotsError
@@ -46,6 +46,7 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
+StateT = TypeVar("StateT", bound="CommonState")
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.
 SecretReference = Mapping[str, str | None]
@@ -292,9 +293,7 @@ class CommonState:
 
         Of the fields of a subclass, it has only the section of the topology. The others must never be stored.
         """
-        values: dict[str, Any] = {field.name: getattr(self, field.name, None) for field in fields(DesiredState)}
-        values["formed"] = formed
-        return DesiredState(**values)
+        return _copy_as(DesiredState, self, formed=formed)
 
     @property
     def may_heal(self) -> bool:
@@ -336,56 +335,26 @@ class CommonState:
         external = self.external or {}
         return {member: external[str(member)] for member in self.members if str(member) in external}
 
-    @property
-    def announced(self) -> Mapping[Member, Address]:
-        """The addresses by which a replication group's members and Sentinels know a member, if not by its DNS name."""
-        return {member: Address(address.host, address.port) for member, address in self.external_members.items()}
-
 
 @dataclass(frozen=True, kw_only=True)
-class DesiredState(CommonState):
-    """The desired state of an instance, as `pulumi up` publishes it. Only the section of its topology is set."""
+class DesiredCluster(CommonState):
+    """The desired state of a cluster."""
 
-    cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
-    replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
-
-    def __post_init__(self) -> None:
-        super().__post_init__()
-        if self.primary is not None and not 0 <= self.primary <= self.replicas:
-            raise ValueError(f"the primary {Member(0, self.primary)} is not a member")
-
-    def with_source(self, source: SourceConfig) -> DesiredState:
-        """Return a copy of a replication group's state that replicates `source`."""
-        return replace(self, replication=self.replication and replace(self.replication, source=source))
+    cluster: ClusterSection = field(default_factory=lambda: ClusterSection(layout={}), metadata=COMPUTED)
 
     @property
     def protects_majority(self) -> bool:
-        """Whether a cluster's primaries move when the loss of one node or zone would cost their majority."""
-        return self.cluster is not None and self.cluster.automatic_switchover and self.is_redundant
-
-    @property
-    def primaries(self) -> Mapping[int, int]:
-        """The ordinal of a cluster's pinned primary, by shard."""
-        return {} if self.cluster is None else self.cluster.primary_ordinals
-
-    @property
-    def spread_primaries(self) -> tuple[str, ...]:
-        """The axes across which a cluster's primaries are spread evenly. See `ClusterSection`."""
-        return () if self.cluster is None else self.cluster.spread_primaries
+        """Whether the primaries move when the loss of one node or zone would cost their majority."""
+        return self.cluster.automatic_switchover and self.is_redundant
 
     @property
     def layout(self) -> Layout:
-        """The planned slots of each shard, or () without a cluster section. Raises InvalidSlotsError."""
-        return () if self.cluster is None else layout_of(self.cluster.layout)
+        """The planned slots of each shard, which the inputs have only after `check`. Raises InvalidSlotsError."""
+        return layout_of(self.cluster.layout)
 
     @cached_property
     def spec(self) -> Spec:
-        """The input of the cluster planner, without consent to data loss.
-
-        Raises DesiredStateError or InvalidSlotsError.
-        """
-        if self.cluster is None:
-            raise _invalid(self.instance, f"expected a cluster, got the architecture {self.architecture}")
+        """The input of the cluster planner, without consent to data loss. Raises InvalidSlotsError."""
         return Spec(
             instance=self.instance,
             shards=self.shards,
@@ -399,35 +368,65 @@ class DesiredState(CommonState):
             external=self.external_members,
         )
 
-    @property
-    def primary(self) -> int | None:
-        """The ordinal of a replication group's desired primary, if it has one."""
-        return None if self.replication is None else self.replication.primary_ordinal
+
+@dataclass(frozen=True, kw_only=True)
+class DesiredGroup(CommonState):
+    """The desired state of a replication group."""
+
+    replication: ReplicationSection = field(default_factory=ReplicationSection, metadata=COMPUTED)
 
     @property
-    def automatic_failover_s(self) -> int | None:
-        """The duration of the primary Lease, or None if the instance does not use Lease failover."""
-        return None if self.replication is None else self.replication.automatic_failover_s
+    def announced(self) -> Mapping[Member, Address]:
+        """The addresses by which the members and the Sentinels know a member, if not by its DNS name."""
+        return {member: Address(address.host, address.port) for member, address in self.external_members.items()}
+
+    def members_in(self, namespace: str, instance: str) -> GroupMembers:
+        """Return the members' addresses. The caller names the instance, because the status is untrusted."""
+        return GroupMembers(namespace, instance, self.replicas, self.port, self.cluster_domain, self.announced)
+
+
+@dataclass(frozen=True, kw_only=True)
+class DesiredState(CommonState):
+    """The stored form of the desired state, for code that serves all topologies.
+
+    `pulumi up` sets only the section of the instance's topology. Code for one topology takes `as_cluster` or
+    `as_group`, in which a missing section has its defaults.
+    """
+
+    cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
+    replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        primary = None if self.replication is None else self.replication.primary_ordinal
+        if primary is not None and not 0 <= primary <= self.replicas:
+            raise ValueError(f"the primary {Member(0, primary)} is not a member")
+
+    @cached_property
+    def as_cluster(self) -> DesiredCluster:
+        """The part that applies to a cluster."""
+        return _copy_as(DesiredCluster, self)
+
+    @cached_property
+    def as_group(self) -> DesiredGroup:
+        """The part that applies to a replication group."""
+        return _copy_as(DesiredGroup, self)
+
+    def with_source(self, source: SourceConfig) -> DesiredState:
+        """Return a copy of a replication group's state that replicates `source`."""
+        return replace(self, replication=self.replication and replace(self.replication, source=source))
 
     @property
     def sentinel_config(self) -> SentinelConfig | None:
         """The Sentinels, or None if the instance does not use Sentinel failover."""
         return None if self.replication is None else self.replication.sentinel
 
-    @property
-    def monitored_by(self) -> SentinelConfig | None:
-        """The Sentinels that must monitor the group now. See `ReplicationSection`."""
-        return None if self.replication is None else self.replication.monitored_by
 
-    @property
-    def source(self) -> SourceConfig | None:
-        """The server outside the instance that it replicates, or None."""
-        return None if self.replication is None else self.replication.source
-
-    @property
-    def has_zone_hints(self) -> bool:
-        """Whether the endpoints of a replication group's `-ro` Service must have zone hints."""
-        return self.replication is not None and self.replication.zone_hints
+def _copy_as(kind: type[StateT], state: CommonState, **changes: object) -> StateT:
+    """Copy the fields of `kind` from `state`. One that is missing or None there gets its default."""
+    values = {field.name: getattr(state, field.name, None) for field in fields(kind)} | changes
+    present: dict[str, Any] = {name: value for name, value in values.items() if value is not None}
+    return kind(**present)
 
 
 @dataclass(frozen=True)
@@ -472,7 +471,7 @@ def _require_positive(name: str, value: float | None) -> None:
 KEY = "declared.json"
 
 
-def render_desired_state(state: DesiredState) -> str:
+def render_desired_state(state: CommonState) -> str:
     """Serialize the desired state as the content of `declared.json`. Equal states produce identical text."""
     return json.dumps(encode(state.published(formed=state.formed)), indent=1, sort_keys=True)
 
@@ -503,7 +502,8 @@ def parse_desired_state(config_map: Object, instance: str) -> DesiredState | Non
 def _check_sections(state: DesiredState) -> None:
     """Raise ValueError or InvalidSlotsError unless the state has a valid section for its architecture, and no other."""
     if state.architecture == CLUSTER:
-        valid = state.replication is None and len(state.layout) == state.shards
+        is_cluster = state.cluster is not None and state.replication is None
+        valid = is_cluster and len(state.as_cluster.layout) == state.shards
     else:
         is_group = state.architecture in (REPLICA, FAILOVER) and state.shards == 1
         valid = is_group and state.replication is not None and state.cluster is None
@@ -557,7 +557,7 @@ def read_desired_state(api: Api, namespace: str, instance: str) -> DesiredState 
     return None if config_map is None else parse_desired_state(config_map, instance)
 
 
-def write_desired_state(api: Api, namespace: str, state: DesiredState) -> None:
+def write_desired_state(api: Api, namespace: str, state: CommonState) -> None:
     """Write the desired state. The caller must hold the reconcile Lease."""
     labels = instance_labels(state.instance, state.architecture)
     data = {KEY: render_desired_state(state)}

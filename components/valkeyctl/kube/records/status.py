@@ -35,6 +35,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.records.bootstrap import BootstrapRecord
 from valkeyctl.kube.records.data_loss import LOSS_WARNING_S, LostWrites, ShardContents
 from valkeyctl.kube.records.desired_state import (
+    DesiredGroup,
     DesiredState,
     delete_desired_state,
     desired_state_path,
@@ -534,7 +535,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
 
 
 def replication_spec(
-    desired: DesiredState, instance: str, status: InstanceStatus | None, *, formed: bool = False
+    desired: DesiredGroup, instance: str, status: InstanceStatus | None, *, formed: bool = False
 ) -> ReplicationSpec:
     """Return the input of the replication planner, without a preferred primary or consent to data loss.
 
@@ -547,8 +548,8 @@ def replication_spec(
         persistent=desired.persistent,
         empty=bool(status and status.empty),
         external=desired.announced,
-        has_source=desired.source is not None,
-        awaits_promotion=bool(desired.source and status and status.promotion_token),
+        has_source=desired.replication.source is not None,
+        awaits_promotion=bool(desired.replication.source and status and status.promotion_token),
     )
 
 

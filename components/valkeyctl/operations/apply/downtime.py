@@ -91,6 +91,6 @@ def _with_connection(state: DesiredState, new: PreflightInputs) -> DesiredState:
     """Return `state` with the certificate Secrets and host names of `new`."""
     state = replace(state, credentials=new.credentials, cluster_domain=new.cluster_domain)
     sentinels = new.sentinel_config
-    if state.replication is None or sentinels is None or not sentinels.is_same_set(state.sentinel_config):
+    if sentinels is None or not sentinels.is_same_set(state.sentinel_config):
         return state
-    return replace(state, replication=replace(state.replication, sentinel=sentinels))
+    return replace(state, replication=replace(state.as_group.replication, sentinel=sentinels))

@@ -281,7 +281,8 @@ def _structural_changes(
         if None not in (previous, desired) and previous != desired:
             yield key, f"`{key}` from {previous} to {desired}"
     layout = current_layout({}, live)
-    if layout is not None and new.cluster and _plan_layout(new.shards, new.slots, layout) != describe_layout(layout):
+    cluster = new.cluster
+    if layout is not None and cluster and _plan_layout(new.shards, cluster.slots, layout) != describe_layout(layout):
         yield "slots", "the slot layout"
     versions = minor_version_tuple(before.version), minor_version_tuple(new.version)
     if None not in versions and versions[0] != versions[1]:

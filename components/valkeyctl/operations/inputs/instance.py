@@ -147,11 +147,6 @@ class CheckInputs(SharedInputs, DesiredState):
         return None if self.cluster is None else self.shards
 
     @property
-    def slots(self) -> Mapping[str, str] | None:
-        """The layout that the user wrote, if any. See `ClusterSection`."""
-        return None if self.cluster is None else self.cluster.slots
-
-    @property
     def claims(self) -> list[ObjectRef]:
         """The instance's PVCs."""
         return [item for item in self.objects if item.kind == "PersistentVolumeClaim"]

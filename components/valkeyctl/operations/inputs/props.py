@@ -18,7 +18,6 @@ from enum import Enum
 from typing import Any, TypeVar
 
 from valkeyctl.dataplane.auth.users import UserSpec
-from valkeyctl.dataplane.cluster.slots.layout import Layout
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, ExternalAddress, Migration
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.api.objects import AddedMetadata
@@ -28,12 +27,13 @@ from valkeyctl.kube.records.desired_state import (
     COMPUTED,
     ClusterSection,
     CommonState,
+    DesiredCluster,
+    DesiredGroup,
     GroupMembers,
     ReplicationSection,
     SecretReference,
     SentinelConfig,
     SourceConfig,
-    layout_of,
 )
 from valkeyctl.kube.records.serialization import decode, json_key
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
@@ -327,7 +327,7 @@ class AssignmentInputs(SharedInputs):
 
 
 @dataclass(frozen=True, kw_only=True)
-class ClusterInputs(AssignmentInputs):
+class ClusterInputs(AssignmentInputs, DesiredCluster):
     """The inputs of `SlotAssignment`.
 
     Attributes:
@@ -339,7 +339,6 @@ class ClusterInputs(AssignmentInputs):
         maxmemory_raised: Whether `maxmemory` has been raised since the cluster was last Ready.
     """
 
-    cluster: ClusterSection = field(default_factory=lambda: ClusterSection(layout={}), metadata=COMPUTED)
     code_version: str = ""
     migration: Migration = field(default_factory=Migration)
     prefer_ordinal_zero: bool = False
@@ -347,14 +346,9 @@ class ClusterInputs(AssignmentInputs):
     layout_changed: bool = field(default=False, metadata=COMPUTED)
     maxmemory_raised: bool = field(default=False, metadata=COMPUTED)
 
-    @property
-    def layout(self) -> Layout:
-        """The planned slots of each shard, which the properties have only after `check`. Raises InvalidSlotsError."""
-        return layout_of(self.cluster.layout)
-
 
 @dataclass(frozen=True, kw_only=True)
-class GroupInputs(AssignmentInputs):
+class GroupInputs(AssignmentInputs, DesiredGroup):
     """The inputs of `PrimaryAssignment`.
 
     Attributes:
@@ -365,7 +359,6 @@ class GroupInputs(AssignmentInputs):
         previous_switchover: The token of the switchover that is done according to Pulumi's state, or "".
     """
 
-    replication: ReplicationSection = field(default_factory=ReplicationSection, metadata=COMPUTED)
     switchover: SwitchoverSpec | None = None
     promotion_token: str = ""
     previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
@@ -380,9 +373,7 @@ class GroupInputs(AssignmentInputs):
     @property
     def group(self) -> GroupMembers:
         """The addresses of the desired members."""
-        return GroupMembers(
-            self.namespace, self.instance, self.replicas, self.port, self.cluster_domain, self.announced
-        )
+        return self.members_in(self.namespace, self.instance)
 
 
 @dataclass(frozen=True, kw_only=True)

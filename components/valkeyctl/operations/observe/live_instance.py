@@ -18,7 +18,7 @@ from valkeyctl.dataplane.view import NodeView, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
-from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, SentinelConfig
+from valkeyctl.kube.records.desired_state import DesiredGroup, GroupMembers, SentinelConfig
 from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary, replication_spec
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of, trusted_sentinel_config
@@ -129,13 +129,14 @@ def find_group(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveGroup | None:
     status = read_status(api, ref.namespace, ref.instance)
     published = read_published_state(api, ref)
     # If the status was deleted, only the published state shows that the Lease or the Sentinels choose the primary.
-    recorded = (status and status.desired) or published or DesiredState(replicas=size - 1)
+    stored = (status and status.desired) or published
+    recorded = stored.as_group if stored else DesiredGroup(replicas=size - 1)
     spec = replication_spec(recorded, ref.instance, status)
     # An agent could add a source to the status, and a standby needs no switchover.
     if published is not None:
-        spec = replace(spec, has_source=published.source is not None)
+        spec = replace(spec, has_source=published.as_group.replication.source is not None)
     members = GroupMembers(ref.namespace, ref.instance, size - 1, ref.port, recorded.cluster_domain, recorded.announced)
-    config = trusted_sentinel_config(recorded.monitored_by, ref.namespace, ref.instance)
+    config = trusted_sentinel_config(recorded.replication.monitored_by, ref.namespace, ref.instance)
     return LiveGroup(
         api=api,
         ref=ref,
@@ -144,11 +145,11 @@ def find_group(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveGroup | None:
         dialer=dialer,
         spec=replace(spec, replicas=size - 1, persistent=False),
         sentinels=previous_sentinel_access_of(config, members, api, ref.transport, dialer.credentials),
-        uses_lease=bool(recorded.automatic_failover_s),
+        uses_lease=bool(recorded.replication.automatic_failover_s),
     )
 
 
 def recorded_sentinels(status: InstanceStatus | None, ref: InstanceRef) -> SentinelConfig | None:
     """Return the Sentinels that monitor the instance according to its status. Raises UntrustedStatusError."""
-    spec = status.desired if status else None
-    return trusted_sentinel_config(spec.monitored_by if spec else None, ref.namespace, ref.instance)
+    group = status.desired.replication if status and status.desired else None
+    return trusted_sentinel_config(group.monitored_by if group else None, ref.namespace, ref.instance)

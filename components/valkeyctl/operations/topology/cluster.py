@@ -107,7 +107,8 @@ class ClusterTopology(Topology):
             api,
             # Agents get none of these fields: they never accept data loss, migrate slots or enforce a pin.
             lambda discovery: replace(
-                desired.published(formed=formed).spec,
+                desired.spec,
+                formed=formed,
                 accept_data_loss=desired.allow_data_loss,
                 primaries=desired.cluster.primary_ordinals,
                 leaving=discovery.members_from_shard(desired.shards),
@@ -380,9 +381,8 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
         imbalance is left to the next update.
         """
         is_new = not self.session.spec.formed
-        desired = self._desired.published()
         for _ in range(_PLACEMENT_ATTEMPTS):
-            if desired.spread_primaries or desired.protects_majority or is_new:
+            if self._desired.cluster.spread_primaries or self._desired.protects_majority or is_new:
                 self._pods.refresh()
             spec = with_placed_primaries(self.session, view, self._pods.pods, self, is_new=is_new)
             if isinstance(plan(spec, view), Done):

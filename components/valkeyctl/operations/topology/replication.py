@@ -196,7 +196,7 @@ def connect_group(
 
     The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
     """
-    spec = replication_spec(desired.published(), desired.instance, status, formed=formed)
+    spec = replication_spec(desired, desired.instance, status, formed=formed)
     # The agents do not get this field: they never accept data loss.
     spec = replace(spec, accept_data_loss=desired.allow_data_loss)
 

@@ -25,7 +25,7 @@ def test_agent_connects_only_to_its_own_sentinels(witness: Participant, *, has_d
     local = Mock(environment=Mock(member=Mock(ordinal=0), sentinels=() if has_desired_state else addresses))
     local.files.passwords.return_value = [b"key"]
     group = Mock(dns=Mock(resolve={SENTINEL.host: SENTINEL.address}.get))
-    group.desired.current = Mock(sentinel_config=Mock(addresses=addresses)) if has_desired_state else None
+    group.desired.current = Mock(replication=Mock(sentinel=Mock(addresses=addresses))) if has_desired_state else None
     handler = DelegatedSwitchover(local, group, Mock())
     planned = PlannedSwitchover(SERVER, SERVER, Address(SERVER.host, SERVER.port), sentinels=(SENTINEL, witness))
     body = Delegation(planned, time.time() + 1).signed(b"key").encode()

@@ -418,9 +418,9 @@ class SentinelMode(FailoverMode):
     def _find_problems(self, quorum: SentinelQuorum) -> Iterator[str]:
         env = self._env
         desired = self._desired.current
-        if desired is None or desired.sentinel_config is None:
+        if desired is None or desired.replication.sentinel is None:
             return
-        for at in desired.sentinel_config.addresses:
+        for at in desired.replication.sentinel.addresses:
             reply = quorum.replies.get(at)
             view = quorum.monitoring.get(at)
             if reply is None:
@@ -429,7 +429,7 @@ class SentinelMode(FailoverMode):
                 yield f"Sentinel {at} does not monitor this instance"
             elif self._desired.member_at(view.address.host) != env.member:
                 yield f"Sentinel {at} reports {view.address} as the primary"
-            elif view.other_sentinels != len(desired.sentinel_config.addresses) - 1:
+            elif view.other_sentinels != len(desired.replication.sentinel.addresses) - 1:
                 yield f"Sentinel {at} knows {pluralize(view.other_sentinels, 'other Sentinel')}"
             elif reply.is_rejected:
                 yield f"Sentinel {at} is rejected by a replica or another Sentinel"

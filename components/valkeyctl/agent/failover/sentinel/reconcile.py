@@ -16,11 +16,11 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
-from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
+from valkeyctl.kube.records.desired_state import DesiredGroup, SentinelConfig
 
 
 def sentinel_reconciler(
-    local: LocalMember, dns: DnsCache, state: DesiredState, servers: EndpointSource, primary: Member | None
+    local: LocalMember, dns: DnsCache, state: DesiredGroup, servers: EndpointSource, primary: Member | None
 ) -> MonitorReconciler:
     """Return the reconciler of the Sentinels in `state`. It connects on demand, and the caller must close it.
 
@@ -28,7 +28,7 @@ def sentinel_reconciler(
     ValkeyctlError if the desired state has no Sentinels.
     """
     env = local.environment
-    config = state.sentinel_config
+    config = state.replication.sentinel
     if config is None:
         raise ValkeyctlError("the desired state lists no Sentinels", remedy="Run `pulumi up` to publish it again.")
     by_name = {member: Address(env.host_of(member), state.port) for member in state.members}

@@ -126,7 +126,7 @@ class SentinelSet:
     def spec(self) -> SentinelConfig | None:
         """Return the Sentinels in the desired state, or None until that is known."""
         desired = self._desired.current
-        return None if desired is None else desired.sentinel_config
+        return None if desired is None else desired.replication.sentinel
 
     @property
     def name(self) -> str:

@@ -46,7 +46,8 @@ def prepare_update(change: Change) -> None:
 
     dry_run_config(change)
     dry_run_sentinel_image(change)
-    require_shard_capacity(change)
+    if change.new.cluster is not None:
+        require_shard_capacity(change.as_pause, change.new.cluster, change.engine)
     run_trials(change)
 
     if change.new.has_servers:

@@ -32,16 +32,16 @@ def with_placed_primaries(
 
     If spreading is enabled and RBAC forbids reading Nodes, `operation` receives a notice. Raises KubeError.
     """
-    desired = session.desired.published()
+    desired = session.desired
     default_axes = ("zone", "node") if is_new else ()
-    axes = desired.spread_primaries or default_axes
+    axes = desired.cluster.spread_primaries or default_axes
     if not axes:
         if is_update and desired.protects_majority:
             return with_protected_majority(session.spec, view, placement_of(session.api, pods))
         return session.spec
     placement = placement_of(session.api, pods, with_zones="zone" in axes)
-    if not placement.can_read_nodes and desired.spread_primaries:
+    if not placement.can_read_nodes and desired.cluster.spread_primaries:
         operation.progress(_NO_ZONES)
     return with_spread_primaries(
-        session.spec, view, placement, prefer_zero=session.desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
+        session.spec, view, placement, prefer_zero=desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
     )

@@ -77,21 +77,25 @@ def preview_scale_in(desired: PreflightInputs) -> list[str]:
     """
     if desired.paused:
         return []
-    lines = list(filter(None, [_preview_sentinel_scaling(desired)]))
+    lines = list(filter(None, [_preview_sentinel_scaling(desired.sentinel_config, desired)]))
     with suppress(ValkeyctlError):
         if removed := departing_members(desired, desired.replicas):
             lines.append(f"remove {', '.join(map(str, removed))}")
-            lines += _preview_switchovers(desired, keep=1 + desired.replicas)
+            preview = _preview_group_switchover if desired.is_replication_group else _preview_cluster_switchovers
+            lines += preview(desired, keep=1 + desired.replicas)
     return lines
 
 
-def _preview_switchovers(desired: PreflightInputs, *, keep: int) -> list[str]:
-    """Return a line for each primary on a departing member. In a cluster, its successor is not known in advance."""
-    if not desired.is_replication_group:
-        cluster = find_instance(desired)
-        leaving = leaving_primaries(cluster.spec, cluster.observe(), keep=keep) if cluster else ()
-        return [describe_switchover(primary.member, None) for primary in leaving]
-    if (group := find_group(desired)) is None:
+def _preview_cluster_switchovers(ref: InstanceRef, *, keep: int) -> list[str]:
+    """Return a line for each primary on a departing member. Its successor is not known in advance."""
+    cluster = find_instance(ref)
+    leaving = leaving_primaries(cluster.spec, cluster.observe(), keep=keep) if cluster else ()
+    return [describe_switchover(primary.member, None) for primary in leaving]
+
+
+def _preview_group_switchover(ref: InstanceRef, *, keep: int) -> list[str]:
+    """Return a line if the primary is on a departing member."""
+    if (group := find_group(ref)) is None:
         return []
     observed = group.observe()
     state = ReplicationState(observed.spec, observed.view)
@@ -240,11 +244,10 @@ def _group_loop(group: LiveGroup, mode: SwitchoverStrategy, operation: Operation
     return GroupLoop(group, mode, operation, Deadline.after(SCALE_IN_TIMEOUT_S))
 
 
-def _preview_sentinel_scaling(desired: PreflightInputs) -> str:
+def _preview_sentinel_scaling(sentinels: SentinelConfig | None, ref: InstanceRef) -> str:
     """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        sentinels = desired.sentinel_config
-        existing = _own_sentinels(desired.sentinel_config, desired)
+        existing = _own_sentinels(sentinels, ref)
         if sentinels is None or not existing:
             return ""
         if departing := [member for member in existing if member.ordinal >= sentinels.replicas]:
@@ -279,8 +282,8 @@ def _deregister_departing_sentinels(sentinels: SentinelConfig, ref: InstanceRef,
     )
     with hold_update_lease(group.api, ref, engine) as lease, ExitStack() as stack:
         published = read_desired_state(group.api, ref.namespace, ref.instance)
-        if published is not None and published.replication is not None and published.sentinel_config is not None:
-            remaining = replace(published.replication, sentinel=sentinels)
+        if published is not None and published.sentinel_config is not None:
+            remaining = replace(published.as_group.replication, sentinel=sentinels)
             write_desired_state(group.api, ref.namespace, replace(published, owner=ref.owner, replication=remaining))
         access = sentinel_access_of(sentinels, members, group.api, ref.transport, group.dialer.credentials)
         mode = current_strategy(replace(group, sentinels=access), stack)

@@ -22,25 +22,24 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import desired_state_name, status_name, workload_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, shard_of
-from valkeyctl.kube.records.desired_state import layout_of
+from valkeyctl.kube.records.desired_state import ClusterSection, layout_of
 from valkeyctl.kube.records.status import InstanceStatus, read_status
-from valkeyctl.operations.inputs.change import Change
-from valkeyctl.operations.inputs.props import WRITE_RETRY_S, InstanceRef
+from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.props import WRITE_RETRY_S, InstanceRef, SharedInputs
 from valkeyctl.operations.inputs.session import dialer_of, kube_client
 from valkeyctl.operations.observe.limits import settings_by_shard
 from valkeyctl.operations.observe.live_instance import find_instance
 
 
-def require_shard_capacity(change: Change) -> None:
+def require_shard_capacity(desired: SharedInputs, section: ClusterSection, engine: Engine) -> None:
     """Raise BlockedError if the slots of the shards being removed do not fit into the remaining shards. Read-only.
 
     A return to the shard count of the last successful update is always allowed, so that an unfinished update can be
     reverted. Also raises SecretMissingError or another KubeError.
     """
-    desired = change.as_pause
-    if desired.cluster is None or desired.paused:
+    if desired.paused:
         return
-    slots = layout_of(desired.slots) if desired.slots else None
+    slots = layout_of(section.slots) if section.slots else None
     api = kube_client(desired, retry_s=WRITE_RETRY_S)
     leaving = MemberDiscovery(api, desired.namespace, desired.instance, desired.port).members_from_shard(desired.shards)
     status = read_status(api, desired.namespace, desired.instance) if leaving else None
@@ -61,7 +60,7 @@ def require_shard_capacity(change: Change) -> None:
     )
     settings = settings_by_shard(cluster.discovery, desired.live_settings, desired.shards, desired.workload_revision)
     try:
-        CapacityCheck(cluster.dialer, settings, change.engine).needs_more_memory(
+        CapacityCheck(cluster.dialer, settings, engine).needs_more_memory(
             spec, observe(spec, cluster.discovery(), cluster.dialer)
         )
     except BlockedError as error:

@@ -70,7 +70,8 @@ class Fence:
                 raise
             except ValkeyctlError as error:
                 self._revert(primary, published)
-                error.remedy = f"{error.remedy}\n{_UNCHANGED if published.source is None else ''}".strip()
+                note = _UNCHANGED if published.as_group.replication.source is None else ""
+                error.remedy = f"{error.remedy}\n{note}".strip()
                 raise
             self._write_record(SourceRecord(was_primary=True, awaits_promotion=is_switchover))
         position = max((node.history for node in self._demote().nodes.values()), key=lambda history: history.offset)

@@ -29,7 +29,7 @@ def test_one_missed_peer_status_does_not_allow_stale_promotion(
     loading = {THIRD: MemberStatus(THIRD, ProcessState.LOADING, data=NEWER, role=Role.REPLICA)}
     peers = dict(loading)
     desired = SimpleNamespace(
-        current=SimpleNamespace(formed=True, persistent=True, sentinel_config=None),
+        current=SimpleNamespace(formed=True, persistent=True, replication=SimpleNamespace(sentinel=None)),
         members=(ME, SECOND, THIRD),
         others=(SECOND, THIRD),
         member_at=lambda _host: SECOND,
@@ -142,7 +142,8 @@ def test_unconfirmed_primary_reports_missing_monitors(
 ) -> None:
     """An update that is killed after it has promoted a primary can leave the Sentinels without a monitor."""
     local = Mock(environment=Mock(member=ME))
-    current = Mock(formed=formed, sentinel_config=Mock(addresses=[Address(f"s{number}") for number in range(3)]))
+    sentinels = Mock(addresses=[Address(f"s{number}") for number in range(3)])
+    current = Mock(formed=formed, replication=Mock(sentinel=sentinels))
     desired = Mock(current=current, member_at={"me": ME, "other": SECOND}.get)
     mode = SentinelMode(local, Mock(), Mock(desired=desired))
     mode.sentinels.quorum = quorum_from(*map(reply, primaries))
