@@ -3,8 +3,10 @@
 import difflib
 
 import pytest
+import yaml
 
 from tests.golden.render import MANIFESTS, render, spec_names, stale_manifests
+from valkeyctl.cli.manual_changes import KINDS
 
 
 @pytest.mark.parametrize("name", spec_names())
@@ -19,3 +21,10 @@ def test_rendered_objects_match_the_golden_manifest(name: str) -> None:
 
 def test_every_golden_manifest_has_a_spec() -> None:
     assert stale_manifests() == [], "run `make golden` to delete these files"
+
+
+@pytest.mark.parametrize("name", spec_names())
+def test_status_checks_every_rendered_kind_for_manual_changes(name: str) -> None:
+    objects = filter(None, yaml.safe_load_all((MANIFESTS / name).read_text()))
+    unchecked = {item["kind"] for item in objects if item["kind"] not in KINDS.get(item["apiVersion"], ())}
+    assert unchecked <= {"PersistentVolumeClaim"}
