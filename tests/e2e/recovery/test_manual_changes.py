@@ -17,6 +17,8 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.harness.webhook import patching_pods
 
+pytestmark = pytest.mark.xdist_group(__name__)
+
 TIMEOUT_S = 120
 SPECS = {
     "cache": replication.small(replication.REPLICA, replicas=1, networking={"access": {"type": "LoadBalancer"}}),
