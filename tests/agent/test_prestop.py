@@ -81,6 +81,8 @@ def test_former_primary_redirects_clients_before_it_stops(version: str) -> None:
             connections.enter_context(link).execute(("CLIENT", "SETNAME", name), command)
         time.sleep(3 * AGE_RESOLUTION_S)  # Only a connection that certainly precedes the hook is closed.
         hook = pool.submit(run_prestop_hook, pods.pods[PRIMARY], int(TIMEOUT_S))
+        eventually(lambda: not cluster.is_primary(pods, PRIMARY), pods)
+        time.sleep(0.2)  # A switchover can be over before the client's next request.
         with pods.client(PRIMARY) as client:
             while not hook.done():
                 with suppress(valkey.ResponseError):

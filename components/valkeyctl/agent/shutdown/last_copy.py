@@ -41,7 +41,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import SHORT_WRITE_TIMEOUT_S
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import path_of, terminating
-from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION
+from valkeyctl.kube.labels import CLUSTER, STILL_SERVING_ANNOTATION
 from valkeyctl.kube.records.storage import has_claim
 
 QUERY_S = 1.0
@@ -77,13 +77,16 @@ class LastCopyGuard:
         self._queried_at = float("-inf")
         self._is_annotated = False
         self._has_given_up = False
+        self._was_primary = False
 
     def before_switchover(self) -> None:
         """Block until a replica is a good copy, none can be in time, or the server is not a primary with keys.
 
         Writes that had to be paused stay paused until `after_switchover` returns. Never raises.
         """
-        self._await_copy(self._await_switchover(self._await_response()), switchover_follows=True)
+        state = self._await_switchover(self._await_response())
+        self._was_primary = state.is_primary
+        self._await_copy(state, switchover_follows=True)
 
     def unfit_targets(self) -> frozenset[Address]:
         """Return the replicas that the switchover must not promote. Never raises."""
@@ -162,6 +165,9 @@ class LastCopyGuard:
         meanwhile.
         """
         first = self._local.monitor.refresh(QUERY_S)
+        has_given_up_slots = self._environment.architecture == CLUSTER and self._was_primary and first.is_replica
+        if has_given_up_slots and not count_redirects(self._local):
+            time.sleep(QUIET_S)  # A switchover can take less time than a client leaves between two requests.
         if not (first.is_replica and count_redirects(self._local)):
             return False
         remaining_s = self._shard().wait_s - self._elapsed_s
