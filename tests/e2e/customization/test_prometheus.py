@@ -36,6 +36,7 @@ SPECS = {
     ),
 }
 SERVERS, SENTINELS = 6, 3
+PROMOTIONS = "valkey_agent_failovers_total + valkey_agent_switchovers_total"
 
 
 @dataclass(frozen=True)
@@ -162,6 +163,8 @@ def test_only_scrapers_reach_the_metrics_ports_and_nothing_else(monitored: Monit
 
 def test_crashing_exporter_makes_its_pod_unready_but_causes_no_failover(monitored: Monitored) -> None:
     (name,) = monitored.pods("app.kubernetes.io/instance=orders,valkeyctl/role=primary")
+    # The creation of the cluster includes a switchover if one of its Pods started late.
+    promotions = monitored.total(PROMOTIONS)
 
     def crash_until_backoff() -> bool:
         pod = monitored.pods()[name]
@@ -181,4 +184,4 @@ def test_crashing_exporter_makes_its_pod_unready_but_causes_no_failover(monitore
     assert [(one["targetRef"]["name"], one["conditions"]["ready"]) for one in routed["endpoints"]] == [(name, True)]
     monitored.await_total(f'redis_up{{pod="{name}"}}', 1)
     assert monitored.total(f'valkey_agent_role{{pod="{name}", role="primary"}}') == 1
-    assert monitored.total("valkey_agent_failovers_total + valkey_agent_switchovers_total") == 0
+    assert monitored.total(PROMOTIONS) == promotions
