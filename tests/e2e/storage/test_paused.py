@@ -103,7 +103,9 @@ def test_broken_release_is_reverted_although_no_pod_has_the_old_code(deployment:
     deployment.apply(paused=True)
     deployment.change(paused=None)
     with release(stack, "exit 1", PROBE), release(stack, 'VERSION = "99.0.0"', "valkeyctl/version.py"):
-        assert f"stopped at Pod {INSTANCE}-s" in stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S).output
+        failed = stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
+    # The failing liveness probe makes the kubelet restart the servers.
+    assert all(fact in failed.output for fact in (f"the new Pod {INSTANCE}-s", "has crashed")), failed.output
     deployment.apply()
     deployment.assert_nothing_lost()
 
