@@ -74,7 +74,8 @@ def test_volume_of_a_lost_node_is_discarded_by_the_suggested_command(
             timeout_s=TIMEOUT_S,
             pause_s=2,
         )
-        kube.kubectl(stack.namespace, *command.split(), timeout_s=TIMEOUT_S)
+        # The advice lacks this flag. Without it, kubectl can keep waiting after both objects have been recreated.
+        kube.kubectl(stack.namespace, *command.split(), "--wait=false")
         cluster.healed()
         deployment.apply(protect=None)
     assert node_ids(cluster)[lost.pod] != lost.node_id, "an empty volume yields a new node ID"
