@@ -10,7 +10,7 @@ from typing import TypeVar
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.process_logs import LOGS
+from tests.support.process_logs import LOGS
 
 #: The most characters of a test ID that fit into the name of a folder.
 MAX_NAME_LENGTH = 255
@@ -24,7 +24,7 @@ pytest.register_assert_rewrite("tests.agent", "tests.dataplane", "tests.e2e", "t
 settings.register_profile(
     "quick", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
-# `--hypothesis-profile=full` raises the default of 100 examples, and the counts that tests set with `tests.budget`.
+# `--hypothesis-profile=full` raises the default of 100 examples, and the counts that tests set with `examples`.
 settings.register_profile("full", settings.get_profile("quick"), max_examples=500, derandomize=False, print_blob=True)
 settings.load_profile("quick")
 

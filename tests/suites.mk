@@ -60,7 +60,7 @@ list-parts:  ## print the parts of `make test-full` and `make test-compat`
 
 # Before pytest, so that a missing server is one error, and its download counts toward no test's timeout.
 valkey-server: venv
-	@$(PY) -m tests.prerequisites
+	@$(PY) -m tests.support.prerequisites
 
 local-cluster: venv  ## create or repair the local Kubernetes cluster, without deploying a stack
 	@$(PY) -m dev.local up

@@ -23,8 +23,8 @@ from dev.bench.table import Row, report
 from tests.agent.pods import CHECKOUT, NAMESPACE, Pod
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import new_address
-from tests.package import isolated_python_path
-from tests.passwords import secret_object
+from tests.support.package import isolated_python_path
+from tests.support.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components.manifests.pod.code import PYTHON
 from valkeyctl.dataplane.model import Member
@@ -35,8 +35,10 @@ from valkeyctl.kube.labels import secret_name, system_secret_name
 DURATION_S = 30
 PRINT_BUNDLE = """
 import sys
-from valkeyctl.providers.bundle.archive import agent_bundle
-sys.stdout.buffer.write(agent_bundle().content)
+from pathlib import Path
+import valkeyctl
+from valkeyctl.providers.bundle.archive import build
+sys.stdout.buffer.write(build(Path(valkeyctl.__file__).parent).content)
 """
 
 

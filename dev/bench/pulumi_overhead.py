@@ -21,7 +21,7 @@ from dev.bench.table import Row, report
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, small
-from tests.sizes import CONFIG_MAP_LIMIT, data_bytes, written_config_maps
+from tests.support.sizes import CONFIG_MAP_LIMIT, data_bytes, written_config_maps
 from tests.unit.components.recording import Program
 
 MAX_RATIO = 1.5

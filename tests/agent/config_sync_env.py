@@ -16,8 +16,8 @@ from typing import Any, cast
 import valkey
 
 from tests.dataplane.servers import PORT, binary, new_address
-from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
-from tests.process_logs import LOGS
+from tests.support.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
+from tests.support.process_logs import LOGS
 from tests.unit.agent.fakes import eventually, fake_local
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components import ClusterArgs

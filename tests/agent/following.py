@@ -15,8 +15,8 @@ from tests.agent.group_pods import INSTANCE, OWNER, PODS, GroupPods
 from tests.agent.pods import NAMESPACE
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT, REDIS, Server, new_address
-from tests.desired_states import group_state
-from tests.passwords import secret_object
+from tests.support.desired_states import group_state
+from tests.support.passwords import secret_object
 from tests.unit.kube import pod_builders
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec

@@ -20,9 +20,9 @@ import valkey
 
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.dataplane.servers import PORT, new_address
-from tests.desired_states import group_state
-from tests.operation import ProgressLog
-from tests.prerequisites import PRIVATE_MOUNTS
+from tests.support.desired_states import group_state
+from tests.support.operation import ProgressLog
+from tests.support.prerequisites import PRIVATE_MOUNTS
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components.manifests import rbac
 from valkeyctl.agent.env import HOSTS_VARIABLE

@@ -16,9 +16,9 @@ from tests.agent.group_pods import INSTANCE, OWNER, GroupPods
 from tests.agent.pods import DIE_WITH_PARENT, NAMESPACE, eventually
 from tests.dataplane.sentinels import TMPFS
 from tests.dataplane.servers import PORT, binary, new_address
-from tests.desired_states import group_state
-from tests.passwords import SYSTEM_PASSWORDS, mount_secret
-from tests.process_logs import LOGS
+from tests.support.desired_states import group_state
+from tests.support.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.support.process_logs import LOGS
 from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover.sentinel import client as sentinel_client

@@ -18,7 +18,7 @@ from dev.local.cluster.cgroups import ROOT
 from tests.agent.group_pods import FIRST, GroupPod
 from tests.agent.pods import PASSWORD, Pod, Pods
 from tests.dataplane.servers import PORT
-from tests.timeouts import wait_until
+from tests.support.timeouts import wait_until
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import live_file
 from valkeyctl.backup.connection import Connection

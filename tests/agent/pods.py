@@ -26,8 +26,8 @@ from typing import Any, Self
 import valkey
 
 from tests.dataplane.servers import BUS_PORT, PORT, binary, new_address
-from tests.passwords import SYSTEM_PASSWORDS, mount_secret
-from tests.process_logs import LOGS
+from tests.support.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.support.process_logs import LOGS
 from valkey_components.config.versions import aof_checks_acl, image_of
 from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE
 from valkeyctl.agent.server.client import connect_authenticated

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 
 from tests.agent.pods import CHECKOUT, Pod
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 
 
 def run_prestop_hook(pod: Pod, timeout_s: int = 2) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.agent.pods import Pods
-from tests.metrics import Scrape, scrape
+from tests.support.metrics import Scrape, scrape
 from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.dataplane.model import Member
 

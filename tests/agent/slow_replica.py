@@ -12,7 +12,7 @@ from typing import Any
 
 from tests.agent.pods import Pod
 from tests.dataplane.servers import PORT, Server, new_address
-from tests.passwords import SYSTEM_PASSWORDS
+from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.dataplane.auth.acl import REPLICATION
 
 _CHUNK_BYTES = 1 << 16

@@ -11,10 +11,10 @@ import pytest
 
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, group_pods
 from tests.agent.pods import PASSWORD, Pod, Pods, eventually
-from tests.core import each_version
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.core import each_version
+from tests.support.desired_states import group_state
 from valkey_components.args.users import User, user_specs
 from valkeyctl.agent.files import USERS
 from valkeyctl.agent.server.client import RawErrorReply, connect_authenticated

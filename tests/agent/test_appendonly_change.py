@@ -8,7 +8,7 @@ import pytest
 
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, group_pods
 from tests.agent.pods import eventually
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 
 APPLY_TIMEOUT_S = 10.0
 SINGLE_MEMBER = group_state(OWNER, INSTANCE, "replica", 0, persistent=True)

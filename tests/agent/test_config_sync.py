@@ -13,7 +13,7 @@ import valkey
 
 from tests.agent.config_sync_env import NAMESPACE, ROTATION, SyncEnv, SyncPod
 from tests.dataplane.servers import PORT, VERSIONS
-from tests.passwords import SYSTEM_PASSWORDS
+from tests.support.passwords import SYSTEM_PASSWORDS
 from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components.config.versions import image_of

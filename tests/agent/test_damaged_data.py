@@ -12,7 +12,7 @@ from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD, GroupPods
 from tests.agent.persistent_cluster import AOF, PRIMARY, REPLICA, SPEC, aof_rewrite_done
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
-from tests.core import each_version
+from tests.support.core import each_version
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import record_data_loss_consent

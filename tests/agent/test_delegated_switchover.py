@@ -15,8 +15,8 @@ from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, gr
 from tests.agent.pods import NAMESPACE, eventually
 from tests.agent.reconnecting_client import writer
 from tests.dataplane.servers import NEWEST, PORT, new_address
-from tests.desired_states import group_state
-from tests.timeouts import LONG_WAIT_S
+from tests.support.desired_states import group_state
+from tests.support.timeouts import LONG_WAIT_S
 from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.agent.failover.delegated import VALID_S
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, PooledServer

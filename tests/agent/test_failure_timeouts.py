@@ -15,7 +15,7 @@ from tests.agent.group_sentinels import sentinel_group
 from tests.agent.pods import Pods
 from tests.dataplane.cluster_helpers import key_in
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from valkey_components.config.render import NODE_TIMEOUT_MS
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import Parameters

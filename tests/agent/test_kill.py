@@ -10,9 +10,9 @@ import pytest
 from tests.agent import cluster
 from tests.agent.pods import Pods, eventually
 from tests.agent.writer import Writer
-from tests.core import core_on_newest
 from tests.dataplane import cluster_helpers as dataplane
-from tests.timeouts import TIMEOUT_S
+from tests.support.core import core_on_newest
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
 from valkeyctl.dataplane.model import Member
 

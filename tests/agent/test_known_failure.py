@@ -10,7 +10,7 @@ from tests.agent.lease_group import form
 from tests.agent.pods import eventually
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import SentinelReply
 

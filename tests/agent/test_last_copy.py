@@ -11,7 +11,7 @@ from tests.agent.pods import eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.dataplane.servers import NEWEST
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 
 DELETION = {"deletionTimestamp": "2100-01-01T00:00:00Z", "deletionGracePeriodSeconds": 60}
 STALL_MS = 14_000

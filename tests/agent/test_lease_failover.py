@@ -12,7 +12,7 @@ from tests.agent.pods import NAMESPACE, eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, formed_group
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from valkeyctl.kube.leases.primary import assign_holder, record_data_loss_consent, request_switchover
 
 AOF = {"appendonly": "yes", "appendfsync": "always"}

@@ -19,9 +19,9 @@ from tests.agent.following import new_instance, source_input, source_server
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, GroupPods, run_prestop
 from tests.agent.pods import NAMESPACE, Pod, eventually
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, MANUAL, SENTINEL, formed_group
-from tests.core import core_on_newest
 from tests.dataplane.servers import PORT
-from tests.passwords import SYSTEM_PASSWORDS
+from tests.support.core import core_on_newest
+from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
 from valkeyctl.agent.memory.state import PROGRESS_S
 from valkeyctl.agent.server.client import ServerConnection, connect_authenticated

@@ -21,7 +21,7 @@ from tests.agent.slow_replica import throttled_replica
 from tests.agent.topologies import MANUAL, formed_group
 from tests.dataplane.cluster_helpers import spec_of
 from tests.integration.backup.instances import loaded
-from tests.passwords import SYSTEM_PASSWORDS
+from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.manifest import Creator

@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
-from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import PORT
+from tests.support.core import each_version
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
 from valkeyctl.dataplane.model import Member, Migration, Spec
 

@@ -18,9 +18,9 @@ from tests.agent.pods import NAMESPACE, Pods, eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.reconnecting_client import Client, writer
 from tests.agent.scraping import promotions
-from tests.core import each_version
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.core import each_version
+from tests.support.desired_states import group_state
 from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Member

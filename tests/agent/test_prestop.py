@@ -13,10 +13,10 @@ from tests.agent import cluster
 from tests.agent.pods import PASSWORD, Pods, eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.writer import Writer
-from tests.core import core_on_newest, each_version
 from tests.dataplane.cluster_helpers import commands_counted, spec_of
 from tests.dataplane.servers import NEWEST, PORT
-from tests.timeouts import TIMEOUT_S
+from tests.support.core import core_on_newest, each_version
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.shutdown.redirects import AGE_RESOLUTION_S
 from valkeyctl.dataplane.auth.acl import DEFAULT

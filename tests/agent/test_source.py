@@ -14,9 +14,9 @@ from tests.agent.following import SOURCE_PASSWORD, FollowingPods, new_instance, 
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
 from tests.agent.killed_update import KilledError
 from tests.agent.pods import NAMESPACE, eventually
-from tests.certificates import Authority
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT, Server
+from tests.support.certificates import Authority
 from valkeyctl.cli.collect import find_instances, overview
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member

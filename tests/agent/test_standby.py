@@ -18,8 +18,8 @@ from tests.agent.killed_update import KilledError
 from tests.agent.pods import NAMESPACE, PASSWORD, eventually
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT
-from tests.metrics import scrape
-from tests.passwords import SYSTEM_PASSWORDS
+from tests.support.metrics import scrape
+from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.cli.collect import Overview, find_instances, overview

@@ -14,7 +14,7 @@ from tests.agent.group_sentinels import sentinel_group
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.topologies import LEASE, formed_group
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.shutdown.prestop import TEARDOWN_OUTCOME
 from valkeyctl.dataplane.model import Member

@@ -15,8 +15,8 @@ import pytest
 import valkey
 
 from tests.agent.config_sync_env import CONFIG_MAPS, NAMESPACE, SyncEnv, SyncPod
-from tests.core import each_version
 from tests.dataplane.servers import PORT
+from tests.support.core import each_version
 from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config import acl

@@ -11,7 +11,7 @@ from tests.agent.group_pods import FIRST, INSTANCE, OWNER, GroupPods, group_pods
 from tests.agent.group_sentinels import sentinel_group
 from tests.agent.pods import NAMESPACE, eventually
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from valkeyctl.kube.leases.primary import assign_holder
 
 LEASE, SENTINEL, MANUAL = "lease", "sentinel", "manual"

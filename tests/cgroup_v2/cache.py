@@ -23,7 +23,7 @@ from tests.agent.group_pods import FIRST, INSTANCE, OWNER, GroupPod, GroupPods
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD
 from tests.cgroup_v2.containers import CGROUPS, Container, read_counters
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from valkey_components import ReplicaArgs
 from valkey_components.config.render import config_data
 from valkey_components.manifests.pod.code import SCRIPT_DIR

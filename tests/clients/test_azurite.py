@@ -17,12 +17,12 @@ from pathlib import Path
 import pytest
 
 from dev.local.toolchain import rclone
-from tests.certificates import Authority
 from tests.dataplane.replication_group import FIRST
 from tests.dataplane.servers import NEWEST
 from tests.integration.backup.conftest import fake, s3
 from tests.integration.backup.instances import assert_exact_copy
 from tests.integration.backup.job_pod import MODULE, JobPod, job
+from tests.support.certificates import Authority
 from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.selection import find_backup

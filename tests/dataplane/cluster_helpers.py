@@ -10,7 +10,7 @@ from valkey.crc import key_slot
 
 from tests.dataplane.servers import Fleet
 from tests.dataplane.single_step import apply
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe

@@ -12,5 +12,5 @@ __all__ = ["fake"]
 
 @pytest.fixture
 def version() -> str:
-    """Return the newest version of Valkey. `tests.core` adds the older one to a test in which they differ."""
+    """Return the newest version of Valkey. `tests.support.core` adds the older one to a test in which they differ."""
     return NEWEST

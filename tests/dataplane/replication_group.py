@@ -20,7 +20,7 @@ import valkey
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT, Server, ServerSet, eventually, kill_at_once, new_address
 from tests.dataplane.single_step import apply
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile import loop

@@ -10,7 +10,7 @@ import pytest
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import WriteLog
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout, planned_layout, slots_moved
 from valkeyctl.dataplane.model import Migration, Spec

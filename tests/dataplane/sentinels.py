@@ -16,8 +16,8 @@ from pathlib import Path
 import valkey
 
 from tests.dataplane.servers import PORT, VERSIONS, Server, binary, eventually, new_address
-from tests.operation import ProgressLog
-from tests.process_logs import LOGS
+from tests.support.operation import ProgressLog
+from tests.support.process_logs import LOGS
 from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS, RULES_ON_SENTINELS, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool

@@ -25,7 +25,7 @@ from valkey.crc import key_slot
 
 from dev.local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - imported from here by the tests
 from dev.local.toolchain.servers import binary as installed_binary
-from tests.process_logs import LOGS
+from tests.support.process_logs import LOGS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.dataplane.wait import Poll

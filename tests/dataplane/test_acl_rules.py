@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 import valkey
 
-from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.scaling import LIBRARY, each_migration_method, fill, formed_spec, scale
 from tests.dataplane.servers import PORT, Fleet
+from tests.support.core import each_version
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Credentials

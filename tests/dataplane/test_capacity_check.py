@@ -11,11 +11,11 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.memory_fill import fill
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from tests.operation import ProgressLog
+from tests.support.core import each_version
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster

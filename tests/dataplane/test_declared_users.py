@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from policies.checks.permissions import extra_commands
-from tests.budget import examples
-from tests.core import VERSION_PARAMS
 from tests.dataplane.scaling import formed_spec
 from tests.dataplane.servers import PORT, Fleet
+from tests.support.budget import examples
+from tests.support.core import VERSION_PARAMS
 from tests.unit.policies.stack_files import monitoring_example
 from valkey_components import FailoverArgs
 from valkey_components.args.users import User, user_specs

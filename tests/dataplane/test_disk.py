@@ -10,9 +10,9 @@ from itertools import pairwise
 import pytest
 import valkey
 
-from tests.core import each_version
 from tests.dataplane.cluster_helpers import layout_of, observe_once, primaries, run_fresh, spec_of, write
 from tests.dataplane.servers import READY_S, Fleet, eventually
+from tests.support.core import each_version
 from valkeyctl.agent.failover.cluster.startup_rules import Start, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.datadir import read_disk

@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from dev.bench.relay import DistantDialer
-from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.scaling import LONG_TIMEOUT_S, assert_no_write_lost, formed_spec, meet_all, start_new_members
 from tests.dataplane.servers import NEWEST, Fleet
+from tests.support.core import each_version
 from valkeyctl.dataplane.cluster.apply import apply_all
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster

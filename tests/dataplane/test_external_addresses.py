@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import cast
 
-from tests.core import core_on_newest
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
+from tests.support.core import core_on_newest
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import ExternalAddress, Member, Spec, client_announcement

@@ -6,11 +6,12 @@ import time
 
 import pytest
 
-from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
-from tests.operation import ProgressLog
-from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
+from tests.support.cluster_commands import CLUSTER_COMMANDS_SINCE_9
+from tests.support.core import core_on_newest, each_version
+from tests.support.operation import ProgressLog
+from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout
 from valkeyctl.dataplane.cluster.steps import SetNodeTimeout
 from valkeyctl.dataplane.connection.client import Credentials

@@ -6,10 +6,10 @@ import itertools
 
 import pytest
 
-from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, eventually
-from tests.operation import ProgressLog
+from tests.support.core import each_version
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import View

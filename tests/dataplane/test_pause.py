@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.killer import Killer
 from tests.dataplane.scaling import fill
 from tests.dataplane.writer import Writer
 from tests.integration.operations.pausing import run_preflight, scale, stored_desired_state, takes_writes
 from tests.integration.providers.cluster_env import REPLICAS, SHARDS, ClusterEnv, running
+from tests.support.core import each_version
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
 from valkeyctl.operations.apply import pause as paused_update

@@ -12,9 +12,9 @@ from threading import Event
 import pytest
 from valkey.client import PubSub
 
-from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NEWEST, Fleet
+from tests.support.core import core_on_newest, each_version
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import plan_roles
 from valkeyctl.dataplane.model import Member

@@ -6,7 +6,7 @@ import pytest
 
 from tests.dataplane import replication_group
 from tests.dataplane.replication_group import FIRST, SECOND, ReplicationGroup, spec_of
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.view import Unreachable, UnreachableReason

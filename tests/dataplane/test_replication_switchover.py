@@ -9,13 +9,13 @@ from dataclasses import dataclass
 import pytest
 import valkey
 
-from tests.core import each_version
 from tests.dataplane import replication_group
 from tests.dataplane.background import Background
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
 from tests.dataplane.servers import PORT
 from tests.dataplane.single_step import apply
-from tests.operation import ProgressLog
+from tests.support.core import each_version
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.connection.pool import ConnectionPool, PooledServer
 from valkeyctl.dataplane.errors import ReplyError, UnreachableError

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.dataplane.replication_group import ReplicationGroup, spec_of
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.connection.client import Command, Credentials, DirectDialer
 from valkeyctl.dataplane.connection.pool import ConnectionPool, PooledServer
 from valkeyctl.dataplane.connection.reuse import ReusingDialer

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.killer import Killed
 from tests.dataplane.redirecting_client import writing
@@ -24,7 +23,8 @@ from tests.dataplane.scaling import (
     start_new_members,
 )
 from tests.dataplane.servers import PORT, Fleet
-from tests.operation import ProgressLog
+from tests.support.core import core_on_newest, each_version
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.slots import migrate
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout

@@ -8,11 +8,11 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import each_version
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, Writer
 from tests.dataplane.sentinels import ReplicationGroup
 from tests.dataplane.servers import eventually
-from tests.operation import ProgressLog
+from tests.support.core import each_version
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.dataplane.sentinels import NAME, ReplicationGroup
 from tests.dataplane.servers import eventually
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.dataplane.sentinels import NAME, PARAMETERS, WATCHER, ReplicationGroup
 from tests.dataplane.servers import eventually
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.conditions import report_sentinels
 

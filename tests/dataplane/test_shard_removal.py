@@ -10,11 +10,11 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on_newest
 from tests.dataplane import cluster_helpers
 from tests.dataplane.background import Background
 from tests.dataplane.redirecting_client import RedirectingClient
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from tests.support.core import core_on_newest
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout
 from valkeyctl.dataplane.model import Member, Spec
 

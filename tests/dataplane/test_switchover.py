@@ -10,13 +10,13 @@ from unittest.mock import Mock
 import pytest
 import valkey
 
-from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.single_step import apply
 from tests.dataplane.writer import Writer
-from tests.operation import ProgressLog
+from tests.support.core import core_on_newest, each_version
+from tests.support.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, reconcile_cluster

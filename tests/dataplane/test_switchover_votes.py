@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import time
 
-from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import Fleet
 from tests.dataplane.single_step import apply
+from tests.support.core import each_version
 from valkeyctl.dataplane.cluster.steps import ClusterSwitchover
 from valkeyctl.dataplane.model import Member
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
 from tests.dataplane.servers import new_address
+from tests.support.certificates import Authority
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.connection.tls import Certificates

@@ -12,7 +12,7 @@ from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.platform.platform import local
-from tests.package import install_package
+from tests.support.package import install_package
 
 _FAILED = pytest.StashKey[str]()
 

@@ -13,9 +13,9 @@ from typing import Any
 import urllib3
 import yaml
 
-from tests.desired_states import cluster_state
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, NODE_TIMEOUT_MS, Servers, formed
-from tests.passwords import secret_object
+from tests.support.desired_states import cluster_state
+from tests.support.passwords import secret_object
 from tests.unit.kube import pod_builders
 from tests.unit.kube.fake_api import FakeApi, Object
 from valkeyctl.agent.env import Environment

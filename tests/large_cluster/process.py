@@ -18,12 +18,12 @@ from urllib.parse import parse_qs, urlsplit
 
 from tests.large_cluster.instance import Instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, formed, with_failed
-from tests.passwords import mount_secret
+from tests.support.bundle import agent_bundle
+from tests.support.passwords import mount_secret
 from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT, SELF_CHECK_PATH
 from valkeyctl.dataplane.placement.tolerance import tolerance_in
 from valkeyctl.kube.labels import secret_name
 from valkeyctl.kube.records.status import read_status
-from valkeyctl.providers.bundle.archive import agent_bundle
 
 #: The watches of a scraped agent: its Pod, two Secrets, the settings, the desired state and two status ConfigMaps.
 WATCHES = 7

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from policies import spawn as policy_spawn
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S
 from valkeyctl import spawn
 
 CHECKOUT = Path(__file__).parents[2]

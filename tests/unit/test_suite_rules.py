@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.nested_pytest import run_pytest
+from tests.support.nested_pytest import run_pytest
 
 CHECKOUT = Path(__file__).parents[2]
 
 RECORDING_PROPERTY = """
 from hypothesis import given, settings, strategies
-from tests.budget import examples
+from tests.support.budget import examples
 
 @settings(max_examples=examples(quick=1, full=10))
 @given(value=strategies.randoms(use_true_random=True))

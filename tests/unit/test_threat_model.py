@@ -1,6 +1,6 @@
 """The tests that try each sentence in the column "Cannot" of the threat model in docs/security.md."""
 
-from tests.package import CHECKOUT
+from tests.support.package import CHECKOUT
 
 ATTACKERS = "e2e/security/test_attackers.py"
 AGENT_WRITES = "e2e/security/test_agent_writes.py"

@@ -44,11 +44,6 @@ LARGE_PERCENT = 60
 """The same for the rest of the limit."""
 CROWDED_PERCENT = 70
 """The same for `MemoryBudget.crowded`."""
-LARGEST_VALUE_PERCENT = 5
-"""The largest request or reply that the defaults allow on a full server, as a percentage of the limit.
-
-One client can hold a buffer of that size for each direction, and the allocator rounds both up by as much as a quarter.
-"""
 # Valkey's own defaults. The budget never raises them.
 _VALKEY_QUERY_BUFFER = 1024 * MIB
 _VALKEY_BULK_LENGTH = 512 * MIB

@@ -28,7 +28,7 @@ from tests.agent.pods import NAMESPACE, eventually, silenced
 from tests.agent.reconnecting_client import writer
 from tests.agent.slow_replica import Throttle, throttled_replica
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from valkey_components import ReplicaArgs
 from valkey_components.config.render import live_file
 from valkeyctl.agent.failover.sentinel.tiebreak import RELEASE_AFTER_S

@@ -11,9 +11,9 @@ import valkey
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, group_pods, run_prestop
 from tests.agent.pods import NAMESPACE, eventually
 from tests.agent.topologies import MANUAL, formed_group
-from tests.core import each_version
 from tests.dataplane.servers import PORT
-from tests.desired_states import group_state
+from tests.support.core import each_version
+from tests.support.desired_states import group_state
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S

@@ -8,9 +8,9 @@ from tests.agent import topologies
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, run_prestop, seconds_until
 from tests.agent.group_sentinels import KEY, NAME, mount_sentinel_secret, sentinel_group
 from tests.agent.pods import NAMESPACE, eventually
-from tests.core import core_on_newest, each_version
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
+from tests.support.core import core_on_newest, each_version
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.model import Member

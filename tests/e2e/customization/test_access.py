@@ -17,13 +17,13 @@ from valkey.cluster import ClusterNode
 from valkey.sentinel import Sentinel
 
 from dev.local.cluster.layout import IPV4
-from tests.certificates import Authority
 from tests.e2e.harness import pod_processes, probe, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.outside import node_address, outside
 from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.sandbox import Sandbox, small
+from tests.support.certificates import Authority
 
 pytestmark = pytest.mark.xdist_group("access")
 

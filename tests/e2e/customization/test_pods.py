@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from tests import example_module
 from tests.e2e.harness import probe, replication
 from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.client import PYTHON
@@ -18,6 +17,7 @@ from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.quota import require_cpu_limits
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys.steps import assert_refused, user_of
+from tests.support import example_module
 
 pytestmark = pytest.mark.xdist_group("pod-customization")
 

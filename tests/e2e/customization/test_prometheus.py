@@ -16,7 +16,7 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.harness.scraping import AGENT_PORT, EXPORTER_PORT, Prometheus, Scraper, custom_objects, run_prometheus
-from tests.metrics import dashboard_queries, metric_names
+from tests.support.metrics import dashboard_queries, metric_names
 
 pytestmark = pytest.mark.xdist_group("prometheus")
 

@@ -10,7 +10,7 @@ from tests.e2e.harness import probe, replication, replication_probe
 from tests.e2e.harness.environment import environment
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox
-from tests.package import isolated_python_path
+from tests.support.package import isolated_python_path
 
 #: Runs each operation in its arguments in one process, and prints their results and the final state as JSON.
 SCRIPT = """

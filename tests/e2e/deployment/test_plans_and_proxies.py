@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
-from tests.certificates import Authority
 from tests.e2e.harness import probe, replication, replication_probe
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, Object
@@ -20,6 +19,7 @@ from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.rbac import DEPLOYER, create_account, documented_role
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys.steps import assert_refused
+from tests.support.certificates import Authority
 from tests.unit.kube.proxy_server import HOST, ProxyServer
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.portforward import open_tunnel

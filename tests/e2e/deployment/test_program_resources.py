@@ -3,13 +3,13 @@
 import json
 from pathlib import Path
 
-from tests.certificates import Authority
 from tests.e2e.harness import direct, replication
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.leaks import secret_of
 from tests.e2e.harness.program import CONTEXT
 from tests.e2e.harness.replication_probe import command_to_sentinel
 from tests.e2e.harness.sandbox import Sandbox
+from tests.support.certificates import Authority
 
 ROLLOUT_TIMEOUT_S = 600
 PROGRAM = '''

@@ -14,7 +14,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import secret_of
 from tests.e2e.harness.program import CONTEXT, Stack
 from tests.e2e.harness.sandbox import Sandbox
-from tests.package import UV, build_wheel, create_venv
+from tests.support.package import UV, build_wheel, create_venv
 
 WRITE_TIMEOUT_S = 60
 STORAGE_CLASS = "local-path"

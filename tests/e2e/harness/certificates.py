@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from tests.certificates import Authority
 from tests.e2e.harness import direct
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
+from tests.support.certificates import Authority
 
 SECRET = "certificates"  # noqa: S105 - a Secret name, not a password
 #: The kubelet updates a mounted Secret within about a minute, and Sentinels then restart one at a time.

@@ -27,7 +27,7 @@ import yaml
 from tests.e2e.harness.environment import CHECKOUT, environment
 from tests.e2e.harness.events import EventLog
 from tests.e2e.harness.processes import all_processes, command_line, descendants, session_of
-from tests.package import isolated_python_path
+from tests.support.package import isolated_python_path
 
 #: Only ends a command that is stuck. Two deployments that share two slow cores can need minutes for an ordinary update.
 UP_TIMEOUT_S = 600.0

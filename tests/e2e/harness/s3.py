@@ -5,10 +5,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.certificates import Authority
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.sandbox import Sandbox
-from tests.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY
+from tests.support.certificates import Authority
+from tests.support.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY
 from valkey_components.args.backup import RCLONE_IMAGE
 
 #: The Secret that `S3Server.grant` creates.

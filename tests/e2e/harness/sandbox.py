@@ -9,7 +9,7 @@ from tests.e2e.harness.client import PYTHON, Client
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import GROUPS, Kube
 from tests.e2e.harness.program import Stack, create_project
-from tests.package import isolated_python_path
+from tests.support.package import isolated_python_path
 
 INSTANCE = "sessions"
 PREFIX = "e2e-"

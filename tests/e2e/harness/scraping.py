@@ -16,7 +16,7 @@ from urllib.parse import urlencode
 from dev.local.toolchain import prometheus
 from tests.e2e.harness import direct
 from tests.e2e.harness.kube import Kube, Object, eventually
-from tests.metrics import Scrape, http_get
+from tests.support.metrics import Scrape, http_get
 
 EXPORTER_PORT, AGENT_PORT = 9121, 9380
 SCRAPE_INTERVAL = "5s"

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from tests.certificates import Authority
 from tests.e2e.harness.kube import Kube, KubeError, Object, eventually
+from tests.support.certificates import Authority
 
 #: How long the API server waits for an unreachable webhook.
 WEBHOOK_TIMEOUT_S = 3

@@ -14,8 +14,9 @@ from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.slow_link import limit_ingress
 from tests.e2e.journeys.commands import status
+from tests.support.memory_limits import LARGEST_VALUE_PERCENT
 from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S
-from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
+from valkeyctl.dataplane.memory_budget import MIB
 
 TIMEOUT_S = 120
 VOLUMES = {"size": "2Gi"}

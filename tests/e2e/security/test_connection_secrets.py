@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
 from tests.e2e.harness import direct, rbac, replication
 from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.client import PYTHON
@@ -16,6 +15,7 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.leaks import encodings, secret_of
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.support.certificates import Authority
 from valkeyctl.dataplane.model import DNS_CACHE_S
 
 FOLLOW_TIMEOUT_S = 90

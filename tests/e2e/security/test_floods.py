@@ -28,8 +28,8 @@ from tests.e2e.harness.replication import (
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.scraping import Scraper
 from tests.e2e.journeys.commands import status
-from tests.floods import SENTINEL_FLOODS, VALKEY_FLOODS, VALKEY_TLS_FLOODS, Flood, http_floods
-from tests.subscribers import Subscribers
+from tests.support.floods import SENTINEL_FLOODS, VALKEY_FLOODS, VALKEY_TLS_FLOODS, Flood, http_floods
+from tests.support.subscribers import Subscribers
 from valkeyctl.agent.env import AGENT_PORT, EXPORTER_LOOPBACK, EXPORTER_PORT, METRICS_PORT
 
 pytestmark = pytest.mark.xdist_group("floods")

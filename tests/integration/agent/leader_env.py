@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from tests.dataplane.servers import BUS_PORT, PORT, Fleet, Server
-from tests.desired_states import cluster_state
+from tests.support.desired_states import cluster_state
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload

@@ -13,7 +13,7 @@ import pytest
 from tests.dataplane.cluster_helpers import fail_over, observe_once, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS
 from tests.integration.agent.leader_env import DESIRED_STATE, LEASE, OWNER, PASSWORD, STATUS, LeaderEnv, PodFleet
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod

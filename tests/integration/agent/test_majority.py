@@ -9,8 +9,8 @@ import pytest
 
 from tests.dataplane.cluster_helpers import fail_over, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT
-from tests.desired_states import cluster_state
 from tests.integration.agent.leader_env import LEASE, OWNER, PASSWORD, STATUS, LeaderEnv, PodFleet
+from tests.support.desired_states import cluster_state
 from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, workload

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.s3 import S3Server
+from tests.support.s3 import S3Server
 from tests.unit.providers.conftest import fake
 
 __all__ = ["fake"]

@@ -12,10 +12,10 @@ import pytest
 
 from tests.dataplane.replication_group import FIRST, ReplicationGroup
 from tests.dataplane.servers import NEWEST, PORT
-from tests.desired_states import group_state
 from tests.integration.backup.instances import INSTANCE, NAMESPACE, PASSWORD, group
-from tests.passwords import mount_secret
-from tests.s3 import SECRET_ACCESS_KEY, S3Server
+from tests.support.desired_states import group_state
+from tests.support.passwords import mount_secret
+from tests.support.s3 import SECRET_ACCESS_KEY, S3Server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.backup.report import Record, RecordType, parse_record

@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from tests.core import core_on_newest, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD
 from tests.dataplane.scaling import LIBRARY, fill, formed_spec, scale
 from tests.dataplane.servers import NEWEST, PORT, VERSIONS, Fleet
 from tests.integration.backup.instances import assert_exact_copy, backup_run, cluster, group, loaded
-from tests.timeouts import wait_until
+from tests.support.core import core_on_newest, each_version
+from tests.support.timeouts import wait_until
 from valkeyctl.backup import create, key_copy
 from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import Reporter

@@ -16,11 +16,12 @@ import pytest
 
 from tests.dataplane.replication_group import FIRST
 from tests.dataplane.servers import NEWEST, PORT
-from tests.desired_states import group_state
 from tests.integration.backup.instances import INSTANCE, NAMESPACE, assert_exact_copy
 from tests.integration.backup.job_pod import JOB_STATUS, MODULE, JobPod, job
 from tests.integration.restore.harness import scratch_server
-from tests.s3 import S3Server
+from tests.support.bundle import agent_bundle
+from tests.support.desired_states import group_state
+from tests.support.s3 import S3Server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.backup.manifest import list_backups
@@ -41,7 +42,7 @@ from valkeyctl.kube.records.status import (
     write_source,
     write_status,
 )
-from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
+from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE
 
 __all__ = ["job"]  # fixtures
 

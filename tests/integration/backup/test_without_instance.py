@@ -9,7 +9,7 @@ import yaml
 from typer.testing import CliRunner
 
 from dev.local.toolchain import rclone
-from tests.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
+from tests.support.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
 from tests.unit.backup.stored_backups import store_of
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, DirectoryStorage
 from valkeyctl.cli.main import app

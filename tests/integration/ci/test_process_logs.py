@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tests.nested_pytest import run_pytest
+from tests.support.nested_pytest import run_pytest
 
 SOURCE = """
 from tests.dataplane.replication_group import ReplicationGroup, spec_of

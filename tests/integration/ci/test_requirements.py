@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.package import CHECKOUT, create_venv, install_editable
+from tests.support.package import CHECKOUT, create_venv, install_editable
 
 
 def assert_runs(python: Path, code: str, folder: Path) -> None:

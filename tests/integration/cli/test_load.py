@@ -11,12 +11,12 @@ import pytest
 import valkey
 from typer.testing import CliRunner, Result
 
-from tests.core import core_on_newest
 from tests.dataplane.background import Background
 from tests.dataplane.cluster_helpers import key_in
 from tests.dataplane.cluster_helpers import run as reconcile
 from tests.integration.providers.cluster_env import running
 from tests.integration.providers.replication_env import PASSWORD, group_env
+from tests.support.core import core_on_newest
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.cli.main import app
 from valkeyctl.dataplane.auth import acl

@@ -13,8 +13,8 @@ import valkey
 
 from dev.local.toolchain.servers import cli
 from tests.dataplane.servers import binary
-from tests.passwords import mount_secret
-from tests.process_logs import LOGS
+from tests.support.passwords import mount_secret
+from tests.support.process_logs import LOGS
 from valkey_components.args.sentinel import SentinelArgs
 from valkey_components.manifests.pod.code import sentinel_code
 from valkey_components.manifests.sentinel import config_data

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.package import CHECKOUT, install_package, isolated_python_path
+from tests.support.package import CHECKOUT, install_package, isolated_python_path
 from valkey_components.manifests.pod.code import server_code
 
 PROGRAM = """

@@ -16,11 +16,11 @@ import pytest
 import valkey
 
 from dev.local.toolchain.servers import cli
-from tests.core import core_on_newest, each_version
 from tests.dataplane.servers import VERSIONS, binary, peak_resident_kb
-from tests.passwords import SYSTEM_PASSWORDS, mount_secret
-from tests.process_logs import LOGS
-from tests.timeouts import TIMEOUT_S
+from tests.support.core import core_on_newest, each_version
+from tests.support.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.support.process_logs import LOGS
+from tests.support.timeouts import TIMEOUT_S
 from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data, start_hash
 from valkey_components.manifests.pod.code import server_code

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
-from tests.floods import SENTINEL_FLOODS, UNFINISHED_HANDSHAKE, Flood
 from tests.integration.components.sentinel_pod import CLIENT_PASSWORD, SentinelPod, free_port, wait_until
-from tests.subscribers import Subscribers
+from tests.support.certificates import Authority
+from tests.support.floods import SENTINEL_FLOODS, UNFINISHED_HANDSHAKE, Flood
+from tests.support.subscribers import Subscribers
 
 #: Three quarters of the default limit. The probes and the kernel's sockets need the rest.
 MAX_PEAK_KIB = 192 << 10

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 import valkey
 
-from tests.core import each_version
 from tests.integration.components.sentinel_pod import (
     CLIENT_PASSWORD,
     HOST,
@@ -15,6 +14,7 @@ from tests.integration.components.sentinel_pod import (
     OPERATOR_PASSWORD,
     SentinelPod,
 )
+from tests.support.core import each_version
 from valkey_components.manifests.sentinel import sentinel_id
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 

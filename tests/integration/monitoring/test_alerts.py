@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from dev.local.toolchain import prometheus
-from tests.metrics import dashboard_queries
+from tests.support.metrics import dashboard_queries
 from valkey_components import Monitoring
 from valkey_components.children.monitoring import prometheus_rule_spec
 from valkey_components.manifests.monitoring.alerts import ALERT_NAMES, AlertScope

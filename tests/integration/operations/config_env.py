@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.core import VERSION_PARAMS
 from tests.dataplane.servers import PORT, Fleet
+from tests.support.core import VERSION_PARAMS
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from tests.dataplane.servers import Fleet
-from tests.example_module import compile_module
-from tests.operation import ProgressLog
-from tests.timeouts import wait_until
+from tests.support.example_module import compile_module
+from tests.support.operation import ProgressLog
+from tests.support.timeouts import wait_until
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, with_memory_limit, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout

@@ -8,9 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.core import VERSION_PARAMS
 from tests.dataplane.servers import NEWEST, Fleet
-from tests.example_module import compile_module
 from tests.integration.operations.config_env import (
     BEFORE,
     PASSWORD,
@@ -21,6 +19,8 @@ from tests.integration.operations.config_env import (
     servers,
 )
 from tests.integration.operations.dry_run_server import real_server
+from tests.support.core import VERSION_PARAMS
+from tests.support.example_module import compile_module
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.dry_runs import GOOD, dry_run
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended

@@ -16,7 +16,7 @@ import valkey
 from tests.agent.config_sync_env import INSTANCE, NAMESPACE, ROTATION, SECRET, SYSTEM_SECRET, SyncEnv, SyncPod
 from tests.dataplane.servers import PORT, VERSIONS
 from tests.integration.components import sentinel_pod as script
-from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
+from tests.support.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.agent.fakes import eventually
 from tests.unit.kube import pod_builders
 from tests.unit.kube.conftest import fake

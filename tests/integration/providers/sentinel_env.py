@@ -12,7 +12,7 @@ from typing import Any
 from tests.dataplane.sentinels import OPERATOR, SENTINEL_PORT, SHORTEN_PERIODS, SentinelServer, fixed_id
 from tests.dataplane.servers import new_address
 from tests.integration.providers.replication_env import GroupEnv
-from tests.passwords import secret_object
+from tests.support.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.kube.labels import REVISION_ANNOTATION

@@ -15,7 +15,7 @@ from tests.dataplane.sentinels import SENTINEL_PORT
 from tests.integration.operations.rollout_env import rollout_envs
 from tests.integration.providers.replication_env import FIRST, SECOND, AssignmentEnv, GroupEnv, common_inputs, group_env
 from tests.integration.providers.sentinel_env import CREDENTIALS, monitored_by_sentinels
-from tests.timeouts import wait_until
+from tests.support.timeouts import wait_until
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.kube.api.client import connect

@@ -24,7 +24,7 @@ from tests.integration.providers.sentinel_env import (
     put_passwords,
     sentinel,
 )
-from tests.passwords import secret_object
+from tests.support.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.errors import DeadlineExceededError

@@ -13,7 +13,7 @@ from tests.dataplane.cluster_helpers import write
 from tests.dataplane.servers import PORT
 from tests.integration.providers.cluster_env import LEASE, SHARDS, ClusterEnv, env
 from tests.integration.providers.replication_env import DECLARED, PASSWORD, SECRET, STATUS
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError

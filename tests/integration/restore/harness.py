@@ -18,8 +18,8 @@ from unittest.mock import patch
 from valkey.crc import key_slot
 
 from tests.dataplane.servers import NEWEST, PORT, Server, binary, new_address
-from tests.process_logs import LOGS
-from tests.timeouts import TIMEOUT_S, wait_until
+from tests.support.process_logs import LOGS
+from tests.support.timeouts import TIMEOUT_S, wait_until
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.backup import bootstrap, main, sources
 from valkeyctl.backup.create import BackupRun

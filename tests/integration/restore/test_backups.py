@@ -13,8 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from tests import example_module
-from tests.core import each_version
 from tests.dataplane.servers import NEWEST, REDIS, peak_resident_kb
 from tests.integration.restore.harness import (
     BACKUP,
@@ -32,6 +30,8 @@ from tests.integration.restore.harness import (
     scratch_server,
     store_backup,
 )
+from tests.support import example_module
+from tests.support.core import each_version
 from valkeyctl.backup import create
 from valkeyctl.backup import scratch as scratch_module
 from valkeyctl.backup.manifest import write_manifest

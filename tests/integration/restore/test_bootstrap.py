@@ -37,7 +37,7 @@ from tests.integration.restore.harness import (
     Servers,
     store_backup,
 )
-from tests.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
+from tests.support.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
 from tests.unit.kube.fake_api import FakeApi, Object
 from valkey_components import ReplicaArgs
 from valkey_components.manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input

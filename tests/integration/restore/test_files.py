@@ -10,7 +10,6 @@ from random import Random
 
 import pytest
 
-from tests import example_module
 from tests.dataplane.servers import NEWEST, PORT, REDIS, Server
 from tests.integration.restore.harness import (
     FAR_FUTURE_MS,
@@ -29,7 +28,8 @@ from tests.integration.restore.harness import (
     source,
     store_backup,
 )
-from tests.timeouts import TIMEOUT_S
+from tests.support import example_module
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.backup.report import EXIT_PERMANENT, Reporter
 from valkeyctl.backup.restore import rdb

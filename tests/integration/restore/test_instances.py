@@ -23,7 +23,7 @@ from tests.integration.restore.harness import (
     source,
     store_backup,
 )
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, RecordType
 from valkeyctl.dataplane.auth import acl
 

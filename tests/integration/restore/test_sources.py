@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
-from tests.core import each_version
 from tests.dataplane.servers import NEWEST, PORT, REDIS, new_address
 from tests.integration.restore.conftest import DuringCopy
 from tests.integration.restore.harness import (
@@ -24,7 +22,9 @@ from tests.integration.restore.harness import (
     running,
     source,
 )
-from tests.timeouts import wait_until
+from tests.support.certificates import Authority
+from tests.support.core import each_version
+from tests.support.timeouts import wait_until
 from valkeyctl.backup.names import RELAXED_OPTION
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT
 from valkeyctl.backup.restore.counts import Keyspace

@@ -4,8 +4,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, cast
 
-from tests.core import core_on_newest
 from tests.dataplane.servers import PORT, READY_S, Server, new_address
+from tests.support.core import core_on_newest
 from valkey_components import ReplicaArgs
 from valkey_components.config.render import settings_input
 from valkeyctl.dataplane.wait import Poll

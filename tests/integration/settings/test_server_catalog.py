@@ -9,8 +9,8 @@ import pytest
 import valkey
 
 from dev.tools.generate_catalog import TARGET, VersionCatalog, probe, render, running
-from tests.core import each_version
 from tests.dataplane.servers import VERSIONS, binary
+from tests.support.core import each_version
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import base_file, live_file, settings_input
 from valkey_components.config.reserved import (

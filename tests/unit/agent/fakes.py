@@ -11,8 +11,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from tests.passwords import mount_secret
-from tests.timeouts import TIMEOUT_S
+from tests.support.passwords import mount_secret
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.timeouts import TIMEOUT_S, wait_until
+from tests.support.timeouts import TIMEOUT_S, wait_until
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.server.client import (
     MalformedReplyError,

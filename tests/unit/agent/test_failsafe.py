@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from tests.budget import examples
+from tests.support.budget import examples
 from valkeyctl.agent.failover.cluster.takeover import MAX_STATUS_AGE_S
 from valkeyctl.agent.local_member import GUARANTEE_S, Failsafe
 

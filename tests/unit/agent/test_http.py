@@ -12,7 +12,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.floods import BARE_CR_HEADERS
+from tests.support.floods import BARE_CR_HEADERS
 from valkeyctl.agent import http
 from valkeyctl.agent.http import MAX_MESSAGE_BYTES, AgentHttpServer, Request, Response, probe, send_all
 from valkeyctl.agent.log import Log

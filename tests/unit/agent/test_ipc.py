@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.agent.ipc import IpcChannel
 
 START = Path(__file__).resolve().parents[3] / "components" / "valkey_components" / "scripts" / "start.sh"

@@ -11,7 +11,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from tests.timeouts import LONG_WAIT_S
+from tests.support.timeouts import LONG_WAIT_S
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.pod_builders import deployment, deployment_pod, pod
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, Environment

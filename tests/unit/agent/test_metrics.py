@@ -15,8 +15,8 @@ from unittest.mock import MagicMock, Mock, patch
 import pytest
 from prometheus_client import generate_latest
 
-from tests.certificates import Authority
-from tests.metrics import Scrape
+from tests.support.certificates import Authority
+from tests.support.metrics import Scrape
 from tests.unit.agent.fakes import FakeMonitor, fake_local
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import link_silence_s

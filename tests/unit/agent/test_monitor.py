@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.fakes import eventually
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from tests.unit.agent.fakes import FakeMonitor, eventually, fake_local
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown, failover_disabled

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.tls import tls_handshake

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod, store

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.agent.local_member import StreamCredit
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.client import ServerConnection

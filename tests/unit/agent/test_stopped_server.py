@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.passwords import mount_secret
+from tests.support.passwords import mount_secret
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.server.files import ServerFiles

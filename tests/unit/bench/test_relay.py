@@ -4,7 +4,7 @@ import socket
 import time
 
 from dev.bench.relay import LOOPBACK, Relay
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 
 ROUND_TRIP_S = 0.1
 

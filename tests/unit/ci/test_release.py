@@ -8,8 +8,9 @@ from importlib import metadata
 import pytest
 
 from dev.local.toolchain import host_tools, recipes
-from tests.package import CHECKOUT
-from valkeyctl.providers.bundle.archive import LIBRARIES, agent_bundle
+from tests.support.bundle import agent_bundle
+from tests.support.package import CHECKOUT
+from valkeyctl.providers.bundle.archive import LIBRARIES
 
 
 def read(path: str) -> str:

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
 from tests.large_cluster.skew import MAXMEMORY, cluster, skewed
+from tests.support.budget import examples
 from valkey_components.args.cluster import ClusterSettings
 from valkeyctl.cli.load.balance import totals
 from valkeyctl.cli.load.rebalance import FULL, Measurement, print_proposal, propose

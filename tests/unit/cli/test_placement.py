@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from tests.unit.dataplane.replication.views import A, B, C, change, formed, name
 from valkeyctl.cli.placement import eviction_commands, partition_advice, partition_warning, with_remedy
 from valkeyctl.dataplane.info import ListedReplica

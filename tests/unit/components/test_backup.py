@@ -7,14 +7,15 @@ import pytest
 from pydantic import ValidationError
 
 from dev.local.images import recipes
-from tests.budget import variants
+from tests.support.budget import variants
+from tests.support.bundle import agent_bundle
 from tests.unit.components.input_values import bucket
 from tests.unit.components.network_policies import rules_for, selects
 from tests.unit.components.recording import ARCHITECTURES, Program, declare, declare_once, record
 from valkey_components import ValkeyReplica
 from valkey_components.args.backup import RCLONE_IMAGE, Backup, longest_interval_s
 from valkey_components.args.validation import format_errors
-from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
+from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE
 
 PVC = {"pvc": {"claimName": "backups"}}
 HOUR_S, DAY_S = 3600, 86400

@@ -15,8 +15,8 @@ from pydantic import BaseModel
 
 import valkey_components
 from dev.tools.reference import input_types
-from tests.budget import variants
 from tests.golden.render import settings_of, spec_names
+from tests.support.budget import variants
 from tests.unit.components.input_values import unknown
 from tests.unit.components.recording import Program, record
 from valkey_components import (

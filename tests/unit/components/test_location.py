@@ -7,8 +7,8 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
 
-from tests.budget import variants
 from tests.golden.render import settings_of, spec_names
+from tests.support.budget import variants
 from tests.unit.components.recording import Program, Registered, declare_once, record
 from tests.unit.operations.changes import change
 from valkey_components import (

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.budget import variants
+from tests.support.budget import variants
 from tests.unit.components.network_policies import rules_for, selects
 from tests.unit.components.recording import ARCHITECTURES, Program, declare, declare_once
 from valkeyctl.kube.labels import ROLE_LABEL

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from tests.package import CHECKOUT, isolated_python_path
+from tests.support.package import CHECKOUT, isolated_python_path
 from tests.unit.components.recording import record
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.timeouts import TIMEOUT_S, wait_until
+from tests.support.timeouts import TIMEOUT_S, wait_until
 
 SCRIPT = Path(__file__).parents[3] / "components" / "valkey_components" / "scripts" / "sentinel_tls.sh"
 #: The restart slots of a cycle. The fake `date` advances by one slot with each poll.

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.golden.render import record_config
-from tests.sizes import CONFIG_MAP_LIMIT, written_config_maps
+from tests.support.sizes import CONFIG_MAP_LIMIT, written_config_maps
 from tests.unit.components.recording import Program
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
 

@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 import valkeyctl
+from tests.support.cluster_commands import CLUSTER_COMMANDS_SINCE_9
 from valkeyctl.dataplane.auth import acl
 
 GRANTED = {
     *acl.CLUSTER_COMMANDS,
-    *acl.CLUSTER_COMMANDS_SINCE_9,
+    *CLUSTER_COMMANDS_SINCE_9,
     *acl.GROUP_COMMANDS,
     *acl.ROLLOUT_COMMANDS,
     *acl.PAUSE_COMMANDS,

@@ -9,8 +9,8 @@ import time
 import pytest
 from valkey import exceptions as valkey_errors
 
-from tests.operation import ProgressLog
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S, wait_until
+from tests.support.operation import ProgressLog
+from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S, wait_until
 from tests.unit.clock import Clock
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors

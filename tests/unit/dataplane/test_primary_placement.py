@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.dataplane.cluster.views import absent, change, formed
 from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane.cluster.plan import plan

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from tests.unit.clock import Clock
 from valkeyctl.dataplane import deadline, errors
 from valkeyctl.dataplane.connection import pool

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from valkeyctl.dataplane.connection.tls import CertificateCheck, Certificates, verify_certificates
 
 MEMBERS = ("s-s0-0.s-headless.n.svc", "s-s0-1.s-headless.n.svc")

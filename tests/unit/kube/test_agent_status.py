@@ -3,7 +3,7 @@
 import json
 import time
 
-from tests.desired_states import cluster_state
+from tests.support.desired_states import cluster_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout

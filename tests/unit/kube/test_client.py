@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi, kubeconfig_for
 from valkeyctl.kube.api import client
 from valkeyctl.kube.api.client import Api, connect

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.desired_states import cluster_state, group_state
+from tests.support.desired_states import cluster_state, group_state
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout, planned_layout
 from valkeyctl.dataplane.model import Spec

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from tests.unit.kube.websocket_server import serving
 from valkeyctl.kube.api import kubeconfig
 from valkeyctl.kube.api.credentials import CredentialCache, credentials_of

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.certificates import Authority
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.support.certificates import Authority
+from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi, kubeconfig_for
 from tests.unit.kube.proxy_server import HOST, ProxyServer
 from tests.unit.kube.websocket_server import echo, read_exactly, serving

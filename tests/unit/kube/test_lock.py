@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.operation import ProgressLog
-from tests.timeouts import LONG_WAIT_S, wait_until
+from tests.support.operation import ProgressLog
+from tests.support.timeouts import LONG_WAIT_S, wait_until
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.lock_holders import holder_process
 from valkeyctl.dataplane.errors import ReconcileInterruptedError

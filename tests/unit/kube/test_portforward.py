@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import valkey
 
-from tests.certificates import Authority
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.support.certificates import Authority
+from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import kubeconfig_for
 from tests.unit.kube.websocket_server import CLOSE, PING, ForwardServer, Session, echo, read_exactly, serving
 from valkeyctl.dataplane import errors

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.timeouts import wait_until
+from tests.support.timeouts import wait_until
 from tests.unit.clock import Clock
 from tests.unit.kube.fake_api import FakeApi, kubeconfig_for
 from tests.unit.kube.pod_builders import PODS, pod

@@ -8,7 +8,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from tests.timeouts import TIMEOUT_S, wait_until
+from tests.support.timeouts import TIMEOUT_S, wait_until
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError, KubeError

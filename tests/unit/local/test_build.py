@@ -10,7 +10,7 @@ from dev.local.errors import BuildError
 from dev.local.progress import Progress
 from dev.local.toolchain import build, golang, recipes
 from dev.local.toolchain.golang import Go, parse
-from tests.timeouts import TIMEOUT_S, wait_until
+from tests.support.timeouts import TIMEOUT_S, wait_until
 
 
 def test_go_versions_compare_numerically() -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dev.local.cache import cache_key, make_once
-from tests.timeouts import TIMEOUT_S, wait_until
+from tests.support.timeouts import TIMEOUT_S, wait_until
 
 
 def test_key_depends_on_content_order_and_part_boundaries() -> None:

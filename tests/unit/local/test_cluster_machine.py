@@ -9,7 +9,7 @@ import pytest
 
 from dev.local.cluster.cgroups import CgroupTree, mount_points
 from dev.local.cluster.machine import Machine
-from tests.timeouts import wait_until
+from tests.support.timeouts import wait_until
 
 
 def _boot_id() -> str:

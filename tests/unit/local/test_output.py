@@ -9,7 +9,7 @@ from dev.local import next_steps, progress, stack
 from dev.local.errors import LocalError
 from dev.local.images import Image, recipes
 from dev.local.progress import Progress
-from tests.timeouts import wait_until
+from tests.support.timeouts import wait_until
 
 PULUMI = """#!/bin/sh
 [ "$1" = up ] || exit 0

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from tests.unit.components.recording import declare
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import pod, waiting

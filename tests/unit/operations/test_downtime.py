@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.certificates import Authority
-from tests.desired_states import cluster_state, group_state
+from tests.support.certificates import Authority
+from tests.support.desired_states import cluster_state, group_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, store, workload
 from tests.unit.providers.instance import NAMESPACE, OWNER, props

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from tests.unit.kube import pod_builders
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.rollout_world import pod_of, simulate_rollout, spec_of

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from tests.unit.dataplane.cluster.views import S00, S01
 from tests.unit.kube.pod_builders import pod, workload
 from valkeyctl.dataplane.deadline import Deadline

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.dataplane.cluster.views import DOWN, absent, change, formed, unreachable
 from tests.unit.operations.rollout_world import Rollout, pod_of, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan

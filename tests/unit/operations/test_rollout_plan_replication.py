@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.dataplane.replication.views import change, formed, unreachable
 from tests.unit.dataplane.replication.world import World
 from tests.unit.operations.group_rollout import SPEC, A, B, C, next_step, pods

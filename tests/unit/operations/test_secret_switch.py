@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.passwords import secret_object
+from tests.support.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.changes import assignment, change
 from tests.unit.providers.instance import NAMESPACE, OWNER, props

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.passwords import secret_object
+from tests.support.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod
 from tests.unit.operations.rollout_world import pod_of

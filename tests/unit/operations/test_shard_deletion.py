@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.desired_states import group_state
-from tests.operation import ProgressLog
+from tests.support.desired_states import group_state
+from tests.support.operation import ProgressLog
 from tests.unit.dataplane.cluster.scenarios import finish, target
 from tests.unit.dataplane.cluster.scenarios import formed as world_with_keys
 from tests.unit.dataplane.cluster.views import absent, add_peer, change, foreign_peer, unreachable

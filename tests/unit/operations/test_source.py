@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from tests.unit.dataplane.replication.views import DOWN, change, formed, gone
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations import changes

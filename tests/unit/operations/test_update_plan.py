@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.operations.rollout_world import pod_of
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange

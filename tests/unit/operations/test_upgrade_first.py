@@ -7,7 +7,7 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.dataplane.cluster.scenarios import random_subset
 from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.budget import variants
+from tests.support.budget import variants
 from tests.unit.dataplane.replication.views import change, formed, unreachable
 from tests.unit.operations.group_rollout import SPEC, A, B, C, next_step
 from tests.unit.operations.rollout_world import simulate_rollout, spec_of

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.timeouts import wait_until
+from tests.support.timeouts import wait_until
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.dataplane.model import CLIENT_PORT

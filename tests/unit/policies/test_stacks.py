@@ -18,8 +18,8 @@ from policies.rules import BY_NAME
 from policies.scope import evaluate, evaluate_stack
 from policies.server_config import server_config
 from policies.servers import is_sentinel
-from tests.budget import variants
 from tests.golden import render
+from tests.support.budget import variants
 from tests.unit.components.recording import record
 from tests.unit.policies.objects import resource
 from tests.unit.policies.stack_files import CHECKOUT, Config, config_of, monitoring_example

@@ -18,16 +18,9 @@ import pulumi
 import pytest
 
 import valkeyctl
-from tests.budget import variants
-from valkeyctl.providers.bundle.archive import (
-    BUNDLE_FILE,
-    JOB_BUNDLE_FILE,
-    LIBRARIES,
-    Bundle,
-    agent_bundle,
-    build,
-    bundle_content,
-)
+from tests.support.budget import variants
+from tests.support.bundle import agent_bundle
+from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, LIBRARIES, Bundle, build, bundle_content
 
 PACKAGE = Path(valkeyctl.__file__).parent
 

@@ -5,13 +5,14 @@ from typing import Any
 
 import pytest
 
+from tests.support.bundle import agent_bundle
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.instance import OTHER, OWNER, props
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.errors import OwnershipError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import instance_labels
-from valkeyctl.providers.bundle.archive import BUNDLE_FILE, agent_bundle, code_files, digest_of
+from valkeyctl.providers.bundle.archive import BUNDLE_FILE, code_files, digest_of
 from valkeyctl.providers.code import PodCodeProvider
 
 CONFIG_MAPS = "/api/v1/namespaces/valkey/configmaps/"

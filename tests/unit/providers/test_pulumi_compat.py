@@ -18,7 +18,7 @@ import pytest
 from pulumi.dynamic.dynamic import serialize_provider
 from pulumi.runtime.proto import provider_pb2, provider_pb2_grpc
 
-from tests.budget import variants
+from tests.support.budget import variants
 from tests.unit.components.recording import record
 from tests.unit.providers.fake_engine import ROOT, TIMEOUT_S, FakeEngine
 from tests.unit.providers.scripted_provider import USER_ERROR, ScriptedProvider

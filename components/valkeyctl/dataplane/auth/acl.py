@@ -125,8 +125,6 @@ CLUSTER_COMMANDS = (
     *KEY_SIZE_COMMANDS,
 )
 """The commands that reconcile a cluster. They need all keys, because `MIGRATE` writes to its target as this user."""
-CLUSTER_COMMANDS_SINCE_9 = ("cluster|getslotmigrations", "cluster|migrateslots")
-"""The commands of atomic slot migration. Servers before 9.0 reject these names even in ACL rules."""
 GROUP_COMMANDS = (
     *("acl|list", "client|kill", "client|pause", "client|unpause", "config|get", "config|set"),
     *("exec", "failover", "info", "multi", "replicaof"),

@@ -104,12 +104,6 @@ def bundle_content(file: str, package: Path = _PACKAGE) -> bytes:
     return content
 
 
-@cache
-def agent_bundle(file: str = BUNDLE_FILE) -> Bundle:
-    """Return the bundle `file` of the running copy of `valkeyctl`, built once per process. Raises as `build`."""
-    return build(_PACKAGE, file)
-
-
 def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
     """Build the bundle `file` from the `valkeyctl` package in directory `package` and the installed libraries.
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.support.passwords import SYSTEM_PASSWORDS, mount_secret
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
 from valkeyctl.agent.env import Environment

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.passwords import mount_secret
+from tests.support.passwords import mount_secret
 from tests.unit.agent.fakes import FakeConnection, fake_local, make_environment
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.env import Environment

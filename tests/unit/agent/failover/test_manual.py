@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from tests.unit.agent.replication_statuses import AOF, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
 from valkeyctl.agent.failover.base import StartAs
 from valkeyctl.agent.failover.manual import PEER_WAIT_S, start_as

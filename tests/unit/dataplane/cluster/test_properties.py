@@ -13,7 +13,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.dataplane.cluster.scenarios import MAX_PASSES, advance, finish, layouts, random_subset
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.conditions import report

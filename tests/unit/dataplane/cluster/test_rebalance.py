@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.dataplane.cluster.scenarios import advance, finish, formed, layouts, random_subset, target
 from tests.unit.dataplane.cluster.views import actions_of, change, passes, run_until, waits
 from tests.unit.dataplane.cluster.world import PHASES, World

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.dataplane.sentinel.world import MonitorState, Server, World, address, member, spec_of
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.reconcile.plan import Done, Steps

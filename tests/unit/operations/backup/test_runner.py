@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.operation import ProgressLog
+from tests.support.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.backup.fake_jobs import JOBS, PODS, FakeJobs, cron_job
 from valkeyctl.dataplane import deadline, wait

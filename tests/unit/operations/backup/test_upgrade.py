@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, PODS, FakeJobs, cron_job
 from tests.unit.providers.requests import first_request

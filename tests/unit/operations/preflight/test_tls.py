@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod, store
 from tests.unit.operations.changes import change

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.agent.failover.cluster.startup_cases import State, node_id, record_failover, stream, world_of
 from tests.unit.agent.failover.cluster.startup_world import World
 from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, by_member, live, primary, replica

@@ -7,7 +7,7 @@ from itertools import combinations_with_replacement, product
 
 import pytest
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.agent.failover.cluster.startup_cases import BASE_STATES, State, copies, record_failover, world_of
 from tests.unit.agent.failover.cluster.startup_world import World
 from valkeyctl.agent.member_status import ProcessState

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.fakes import (
     ONE,
     ONE_ID,

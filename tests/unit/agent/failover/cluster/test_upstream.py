@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.passwords import SYSTEM_PASSWORDS
+from tests.support.passwords import SYSTEM_PASSWORDS
 from tests.unit.agent.fakes import FakeConnection, FakeMonitor, fake_local, make_environment
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.files import AppliedConfig

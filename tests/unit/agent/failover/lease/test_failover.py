@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from tests.budget import variants
+from tests.support.budget import variants
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
 from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.model import Member

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.budget import variants
+from tests.support.budget import variants
 from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World, simulated
 from valkeyctl.agent.failover.lease.fencing import DEMOTE_MARGIN_S
 

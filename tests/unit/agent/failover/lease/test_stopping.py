@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.failover.lease.servers import Server
 from tests.unit.agent.fakes import ONE, FakeMonitor, make_environment
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time

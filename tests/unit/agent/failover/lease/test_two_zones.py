@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.budget import examples
+from tests.support.budget import examples
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TICK_S, TWO, ZERO, World, simulated
 from valkeyctl.agent.failover.lease.activity import ClientActivity
 from valkeyctl.agent.server.client import Command

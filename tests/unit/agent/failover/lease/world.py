@@ -16,7 +16,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from tests.desired_states import group_state
+from tests.support.desired_states import group_state
 from tests.unit.agent.failover.lease.pods import TICK_S, Pod
 from tests.unit.agent.failover.lease.servers import SMALL_WRITE_BYTES, Server
 from valkeyctl.agent.server.client import Command

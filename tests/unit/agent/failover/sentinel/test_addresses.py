@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
 from valkeyctl.dataplane.model import Address

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Self
 
 from dev.local.toolchain import rclone
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, URL_VARIABLE
 
 BUCKET = "backups"

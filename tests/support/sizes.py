@@ -3,14 +3,15 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
-from tests.desired_states import cluster_state
+from tests.support.bundle import agent_bundle
+from tests.support.desired_states import cluster_state
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import ExternalAddress, Spec, pod_name
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions, with_pod_problems
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import KEY, render_desired_state
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, render_status
-from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, agent_bundle
+from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE
 
 CONFIG_MAP_LIMIT = 1 << 20
 LONGEST_NAME = "n" * 47

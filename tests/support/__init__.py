@@ -1,0 +1,1 @@
+"""Helpers that several suites share. Those of one suite stand beside its tests."""
