@@ -18,7 +18,7 @@ from dev.bench.table import Row, report
 from tests.dataplane.servers import VERSIONS, Fleet
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.errors import DeadlineExceededError
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 
 #: (shards, replicas) -> target for the ratio of our time to the baseline's. Other shapes have no target.
 TARGET_RATIO = {(32, 1): 0.6}
@@ -36,13 +36,13 @@ class Sample:
     baseline_s: float | None
 
 
-def create_with_reconcile(fleet: Fleet, spec: Spec, probe: Probe) -> None:
+def create_with_reconcile(fleet: Fleet, spec: ClusterSpec, probe: Probe) -> None:
     """Create the cluster as `pulumi up` does."""
     reconcile_cluster(spec, fleet.directory, fleet.dialer, deadline_s=TIMEOUT_S)
     probe.wait_until_healthy(spec.shards, spec.replicas)
 
 
-def create_with_cli(fleet: Fleet, spec: Spec, probe: Probe) -> None:
+def create_with_cli(fleet: Fleet, spec: ClusterSpec, probe: Probe) -> None:
     """Create the cluster with valkey-cli, which makes the first nodes on its command line primaries."""
     members = sorted(spec.members, key=lambda member: (member.ordinal, member.shard))
     addresses = [servers.address(fleet, member) for member in members]
@@ -58,7 +58,7 @@ def measure(version: str, shards: int, replicas: int) -> Sample:
     return Sample(version, shards, replicas, ours_s, baseline_s)
 
 
-def _time(create: Callable[[Fleet, Spec, Probe], None], spec: Spec, version: str) -> float | None:
+def _time(create: Callable[[Fleet, ClusterSpec, Probe], None], spec: ClusterSpec, version: str) -> float | None:
     with servers.new_fleet(spec, version) as fleet:
         servers.start(fleet)
         with Probe(fleet) as probe:

@@ -15,7 +15,7 @@ from tests.dataplane.servers import PORT, Fleet
 from tests.e2e.harness import probe
 from valkey_components.config.render import NODE_TIMEOUT_MS
 from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout
-from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member
 
 INSTANCE = "t"
 #: A new cluster node rejects commands for 2 s. On Kubernetes that time passes before the Pod is reported as running.
@@ -35,13 +35,13 @@ def cluster_cli(*arguments: str) -> None:
         raise RuntimeError(f"valkey-cli --cluster {' '.join(arguments)} failed: {done.stdout}{done.stderr}")
 
 
-def cluster_spec(shards: int, replicas: int, layout: Layout | None = None, *, formed: bool) -> Spec:
+def cluster_spec(shards: int, replicas: int, layout: Layout | None = None, *, formed: bool) -> ClusterSpec:
     """Return the desired state that `pulumi up` would use for a cluster of this shape."""
     slots = layout or planned_layout(shards)
-    return Spec(INSTANCE, shards, replicas, slots, formed=formed, node_timeout_ms=NODE_TIMEOUT_MS)
+    return ClusterSpec(INSTANCE, shards, replicas, slots, formed=formed, node_timeout_ms=NODE_TIMEOUT_MS)
 
 
-def new_fleet(spec: Spec, version: str) -> Fleet:
+def new_fleet(spec: ClusterSpec, version: str) -> Fleet:
     """Return servers of a minor version, not yet started, with the product's default `cluster-node-timeout`."""
     return Fleet(spec, version, {"cluster-node-timeout": str(NODE_TIMEOUT_MS)})
 

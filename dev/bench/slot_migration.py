@@ -24,9 +24,9 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 SHARDS = 3
 NEW_SHARD = SHARDS
@@ -57,11 +57,11 @@ class Sample:
     baseline: ScaleOut
 
 
-def scale_with_reconcile(fleet: Fleet, spec: Spec, probe: Probe) -> float:
+def scale_with_reconcile(fleet: Fleet, spec: ClusterSpec, probe: Probe) -> float:
     """Scale out as `pulumi up` does. Returns the `time.monotonic()` value at which the migration started."""
     migration_times: list[float] = []
 
-    def timed_plan(spec: Spec, view: View) -> ClusterPlan:
+    def timed_plan(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         planned = plan(spec, view)
         if isinstance(planned, Steps) and any(isinstance(step, MigrateSlots | MigrateKeys) for step in planned.actions):
             migration_times.append(time.monotonic())
@@ -78,7 +78,7 @@ def scale_with_reconcile(fleet: Fleet, spec: Spec, probe: Probe) -> float:
     return migration_times[0]
 
 
-def scale_with_cli(fleet: Fleet, spec: Spec, probe: Probe) -> float:
+def scale_with_cli(fleet: Fleet, spec: ClusterSpec, probe: Probe) -> float:
     """Scale out with valkey-cli. Returns the `time.monotonic()` value at which the migration started."""
     seed = servers.address(fleet, Member(0, 0))
     primary, *replicas = spec.shard_members(NEW_SHARD)
@@ -106,7 +106,9 @@ def measure(version: str, keys: int, size: int, replicas: int) -> Sample:
     return Sample(version, keys, size, replicas, ours, _time(scale_with_cli, version, keys, size, replicas))
 
 
-def _time(scale: Callable[[Fleet, Spec, Probe], float], version: str, keys: int, size: int, replicas: int) -> ScaleOut:
+def _time(
+    scale: Callable[[Fleet, ClusterSpec, Probe], float], version: str, keys: int, size: int, replicas: int
+) -> ScaleOut:
     initial = servers.cluster_spec(SHARDS, replicas, formed=False)
     desired = servers.cluster_spec(SHARDS + 1, replicas, planned_layout(SHARDS + 1, initial.layout), formed=True)
     with servers.new_fleet(initial, version) as fleet:

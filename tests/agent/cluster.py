@@ -7,12 +7,12 @@ import re
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
 from tests.dataplane import cluster_helpers
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
-def form(pods: Pods) -> View:
+def form(pods: Pods) -> ClusterView:
     """Start all Pods and form the cluster."""
     pods.start()
     view = cluster_helpers.run(pods)

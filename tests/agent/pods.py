@@ -33,7 +33,7 @@ from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
-from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 
 CHECKOUT = Path(__file__).resolve().parents[2]
@@ -52,7 +52,7 @@ COVERAGE_TIMEOUT_S = 20
 class Pod:
     """A simulated Pod: a directory for its volumes, the agent process and the server container."""
 
-    spec: Spec | ReplicationSpec
+    spec: ClusterSpec | ReplicationSpec
     member: Member
     line: str
     folder: Path

@@ -13,11 +13,11 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import PORT
 from tests.support.core import each_version
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
-from valkeyctl.dataplane.model import Member, Migration, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member, Migration
 
 SOURCE, TARGET, REPLICA = Member(0, 0), Member(2, 0), Member(2, 1)
 MOVED = SlotSet.span(0, 15)
-BEFORE = Spec(
+BEFORE = ClusterSpec(
     "t",
     3,
     1,

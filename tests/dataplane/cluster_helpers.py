@@ -20,10 +20,10 @@ from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.view import NodeView, Phase, View
+from valkeyctl.dataplane.view import ClusterView, NodeView, Phase
 
 #: A reconcile takes seconds, or up to half a minute on a loaded machine.
 DEADLINE_S = 90.0
@@ -34,23 +34,23 @@ READS = {"info", "ping", "hello", "auth", "select", "config|get"} | {
 BETWEEN_SERVERS = {"replconf", "psync", "ping", "auth"}
 
 
-def spec_of(shards: int, replicas: int, **fields: object) -> Spec:
+def spec_of(shards: int, replicas: int, **fields: object) -> ClusterSpec:
     """Return a spec with the slot layout of a new cluster."""
-    return Spec("t", shards, replicas, planned_layout(shards), **fields)  # type: ignore[arg-type]
+    return ClusterSpec("t", shards, replicas, planned_layout(shards), **fields)  # type: ignore[arg-type]
 
 
-def other_spec(shards: int, replicas: int) -> Spec:
+def other_spec(shards: int, replicas: int) -> ClusterSpec:
     """Return the spec of a second instance with a different name."""
-    return Spec("u", shards, replicas, planned_layout(shards))
+    return ClusterSpec("u", shards, replicas, planned_layout(shards))
 
 
 def run(
     fleet: Fleet,
-    spec: Spec | None = None,
+    spec: ClusterSpec | None = None,
     *,
     progress: ProgressLog | None = None,
     deadline_s: float = DEADLINE_S,
-) -> View:
+) -> ClusterView:
     """Reconcile to `spec` (default: the fleet's). As in `pulumi up`, migration progress extends the deadline."""
     return reconcile_cluster(
         spec or fleet.spec,
@@ -62,19 +62,22 @@ def run(
     )
 
 
-def run_fresh(fleet: Fleet) -> View:
+def run_fresh(fleet: Fleet) -> ClusterView:
     """Start the servers and form the cluster."""
     fleet.start()
     return run(fleet)
 
 
-def observe_once(fleet: Fleet, spec: Spec | None = None) -> View:
+def observe_once(fleet: Fleet, spec: ClusterSpec | None = None) -> ClusterView:
     """Observe the cluster once."""
     return observe(spec or fleet.spec, fleet.directory(), fleet.dialer)
 
 
 def take_steps(
-    fleet: Fleet, count: int, spec: Spec | None = None, planner: Callable[[Spec, View], ClusterPlan] = plan
+    fleet: Fleet,
+    count: int,
+    spec: ClusterSpec | None = None,
+    planner: Callable[[ClusterSpec, ClusterView], ClusterPlan] = plan,
 ) -> int:
     """Apply up to `count` steps, with a new plan before each. Return the number of steps applied."""
     spec = spec or fleet.spec
@@ -82,7 +85,7 @@ def take_steps(
     taken_at: dict[object, float] = {}
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
-        next_plan = planner(spec, View(tracker.mark(observe_once(fleet, spec).outcomes)))
+        next_plan = planner(spec, ClusterView(tracker.mark(observe_once(fleet, spec).outcomes)))
         if not isinstance(next_plan, Steps):
             break
         now = time.monotonic()
@@ -112,7 +115,7 @@ def fail_over(fleet: Fleet, replica: Member) -> None:
         time.sleep(0.05)
 
 
-def assert_ready(fleet: Fleet, view: View, spec: Spec | None = None) -> None:
+def assert_ready(fleet: Fleet, view: ClusterView, spec: ClusterSpec | None = None) -> None:
     """Assert that the cluster matches the spec, according to both the status report and every node."""
     spec = spec or fleet.spec
     status = report(spec, view)
@@ -137,17 +140,17 @@ def assert_ready(fleet: Fleet, view: View, spec: Spec | None = None) -> None:
         assert not any("fail" in line or "[" in line for line in nodes), "found a failed node or an open slot"
 
 
-def primaries(view: View) -> dict[int, Member]:
+def primaries(view: ClusterView) -> dict[int, Member]:
     """Return the primary of each shard, i.e. the member that claims slots."""
     return {m.shard: m for m, node in view.nodes.items() if node.slots}
 
 
-def layout_of(view: View) -> dict[int, SlotSet]:
+def layout_of(view: ClusterView) -> dict[int, SlotSet]:
     """Return the slots that the primary of each shard claims."""
     return {m.shard: node.slots for m, node in view.nodes.items() if node.slots}
 
 
-def replicas_of(view: View, primary: NodeView) -> list[Member]:
+def replicas_of(view: ClusterView, primary: NodeView) -> list[Member]:
     """Return the members that are in sync with `primary`."""
     return [m for m, node in view.nodes.items() if node is not primary and in_sync(node, primary)]
 
@@ -199,7 +202,7 @@ def assert_only_reads(before: Mapping[Member, Mapping[str, int]], after: Mapping
         assert grown <= READS | BETWEEN_SERVERS, (str(member), grown - READS)
 
 
-def expect_blocked(fleet: Fleet, spec: Spec | None = None) -> errors.BlockedError:
+def expect_blocked(fleet: Fleet, spec: ClusterSpec | None = None) -> errors.BlockedError:
     """Reconcile, expecting a state that needs manual intervention, and return the `BlockedError`."""
     try:
         run(fleet, spec)

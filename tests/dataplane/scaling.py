@@ -13,8 +13,8 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.support.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout, planned_layout, slots_moved
-from valkeyctl.dataplane.model import Migration, Spec
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.model import ClusterSpec, Migration
+from valkeyctl.dataplane.view import ClusterView
 
 LONG_TIMEOUT_S = 120.0
 #: Pairs of minor version and slot migration method. Key by key, thousands of slots take ten times as long.
@@ -28,9 +28,9 @@ each_migration_method = pytest.mark.parametrize(
 )
 
 
-def formed_spec(shards: int, replicas: int = 0, layout: Layout | None = None, method: str = "auto") -> Spec:
+def formed_spec(shards: int, replicas: int = 0, layout: Layout | None = None, method: str = "auto") -> ClusterSpec:
     """Return the spec of a formed cluster."""
-    return Spec(
+    return ClusterSpec(
         "t",
         shards,
         replicas,
@@ -42,7 +42,7 @@ def formed_spec(shards: int, replicas: int = 0, layout: Layout | None = None, me
     )
 
 
-def start_new_members(fleet: Fleet, spec: Spec) -> Spec:
+def start_new_members(fleet: Fleet, spec: ClusterSpec) -> ClusterSpec:
     """Start the servers of new members, as Kubernetes would. Return `spec` with surplus members marked as leaving."""
     new = [member for member in spec.members if member not in fleet.servers]
     if new:
@@ -50,7 +50,7 @@ def start_new_members(fleet: Fleet, spec: Spec) -> Spec:
     return replace(spec, leaving=tuple(sorted(set(fleet.directory()) - set(spec.members))))
 
 
-def remove_leaving(fleet: Fleet, spec: Spec) -> None:
+def remove_leaving(fleet: Fleet, spec: ClusterSpec) -> None:
     """Assert that the leaving members are empty and remove them, as Pulumi does by deleting their StatefulSets."""
     assert all(fleet.execute(member, "DBSIZE") == 0 for member in spec.leaving)
     if spec.leaving:
@@ -60,7 +60,7 @@ def remove_leaving(fleet: Fleet, spec: Spec) -> None:
     fleet.spec = replace(spec, leaving=())
 
 
-def scale(fleet: Fleet, spec: Spec, progress: ProgressLog | None = None) -> View:
+def scale(fleet: Fleet, spec: ClusterSpec, progress: ProgressLog | None = None) -> ClusterView:
     """Scale the cluster to `spec`. Unless the layout is explicit, assert that the minimum number of slots moved."""
     before = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet))
     spec = start_new_members(fleet, spec)
@@ -75,7 +75,7 @@ def scale(fleet: Fleet, spec: Spec, progress: ProgressLog | None = None) -> View
     return view
 
 
-def meet_all(fleet: Fleet, spec: Spec) -> None:
+def meet_all(fleet: Fleet, spec: ClusterSpec) -> None:
     """Join new members to the cluster without migrating slots."""
     with contextlib.suppress(errors.BlockedError):
         cluster_helpers.run(fleet, replace(spec, allow_migration=False))

@@ -27,7 +27,7 @@ from dev.local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - import
 from dev.local.toolchain.servers import binary as installed_binary
 from tests.support.process_logs import LOGS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
-from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member, pod_name
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.labels import bus_port
 
@@ -216,7 +216,7 @@ class ServerSet(Generic[SpecT]):
 
 
 @dataclass
-class Fleet(ServerSet[Spec]):
+class Fleet(ServerSet[ClusterSpec]):
     """The servers of one cluster."""
 
     namespace: str = "test"

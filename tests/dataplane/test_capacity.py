@@ -13,10 +13,10 @@ from valkeyctl.dataplane.cluster.slots.layout import planned_layout, union
 from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.connection.pool import ConnectionPool
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
 
-THREE = Spec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
+THREE = ClusterSpec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 FOUR = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
 #: Bounds for the ratio of estimate to payload, which allow for allocator and hash table overhead.
 MIN_RATIO, MAX_RATIO = 0.9, 1.3
@@ -24,7 +24,7 @@ MIN_RATIO, MAX_RATIO = 0.9, 1.3
 LONG_TIMEOUT_S = 8.0
 
 
-def measure(fleet: Fleet, spec: Spec) -> SlotSizes:
+def measure(fleet: Fleet, spec: ClusterSpec) -> SlotSizes:
     state = ClusterState(spec, cluster_helpers.observe_once(fleet, spec))
     with ConnectionPool(fleet.dialer, timeout_s=LONG_TIMEOUT_S, max_parallel=8) as pool:
         return measure_slots(pool, outgoing_slots(state), fleet.directory())

@@ -21,12 +21,12 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.model import ClusterSpec, Member
+from valkeyctl.dataplane.view import ClusterView
 
 LIMIT = 20 << 20
 LONG_TIMEOUT_S = 120.0
-FOUR = Spec("t", 4, 0, planned_layout(4), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
+FOUR = ClusterSpec("t", 4, 0, planned_layout(4), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 THREE = replace(FOUR, shards=3, layout=planned_layout(3, FOUR.layout), leaving=(Member(3, 0),))
 #: Bytes that a 10,000-byte value occupies in a server.
 BYTES_PER_KEY = 10_240
@@ -49,7 +49,7 @@ def memory_info(fleet: Fleet, shard: int) -> dict[str, str]:
         return client.info("memory")
 
 
-def run(fleet: Fleet, spec: Spec, warnings: list[str], **settings: str) -> View:
+def run(fleet: Fleet, spec: ClusterSpec, warnings: list[str], **settings: str) -> ClusterView:
     check = CapacityCheck(
         fleet.dialer, dict.fromkeys(range(fleet.spec.shards), settings), ProgressLog(warnings=warnings)
     )

@@ -7,7 +7,7 @@ from dataclasses import replace
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout
-from valkeyctl.dataplane.model import Member, Migration, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member, Migration
 
 COUNT = 50
 BEFORE, AFTER = parse_layout({0: "0-8191", 1: "8192-16383"}), parse_layout({0: "0-99", 1: "100-16383"})
@@ -15,7 +15,7 @@ BEFORE, AFTER = parse_layout({0: "0-8191", 1: "8192-16383"}), parse_layout({0: "
 
 def test_nonzero_databases_block_key_migration_but_migrate_atomically() -> None:
     """Key-by-key migration would lose them silently: the source deletes them when it loses the slot."""
-    spec = Spec("t", 2, 0, BEFORE, explicit=True, formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
+    spec = ClusterSpec("t", 2, 0, BEFORE, explicit=True, formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(spec, "9.1", options={"cluster-databases": "4"}) as fleet:
         cluster_helpers.run_fresh(fleet)
         source, target = Member(0, 0), Member(1, 0)

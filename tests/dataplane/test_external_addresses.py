@@ -10,12 +10,12 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.support.core import core_on_newest
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import ExternalAddress, Member, Spec, client_announcement
+from valkeyctl.dataplane.model import ClusterSpec, ExternalAddress, Member, client_announcement
 
 INTERNAL = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
-def exposed(spec: Spec, *, port: int = PORT, domain: str = "") -> Spec:
+def exposed(spec: ClusterSpec, *, port: int = PORT, domain: str = "") -> ClusterSpec:
     external = {
         member: ExternalAddress(hostname=domain and f"t-{member}.{domain}", ips=(f"203.0.113.{number}",), port=port)
         for number, member in enumerate(spec.members, 1)

@@ -15,9 +15,9 @@ from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.steps import Leave
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 FOUR, THREE = (replace(formed_spec(shards, 0, LAYOUTS[shards]), explicit=True) for shards in (4, 3))
 THREE_WITH_REPLICAS = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
@@ -28,10 +28,10 @@ SHORTER_THAN_BAN_S = 30.0
 """A timeout shorter than the 60 s ban, so that a test cannot pass by waiting for the ban to expire."""
 
 
-def drain(fleet: Fleet, spec: Spec) -> None:
+def drain(fleet: Fleet, spec: ClusterSpec) -> None:
     """Scale in up to the point where the leaving member would leave the cluster."""
 
-    def planner(spec: Spec, view: View) -> ClusterPlan:
+    def planner(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         next_plan = plan(spec, view)
         return Done() if isinstance(next_plan, Steps) and Leave(LEAVING) in next_plan.actions else next_plan
 

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout
 from valkeyctl.dataplane.cluster.steps import SetNodeTimeout
 from valkeyctl.dataplane.connection.client import Credentials
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 
 
 @pytest.mark.parametrize(("shards", "replicas"), [(6, 2), (1, 0)])
@@ -50,7 +50,7 @@ def test_node_timeout_is_shortened_during_formation_and_restored(version: str) -
 @each_version
 def test_explicit_layout_is_formed_and_then_receives_only_reads(version: str) -> None:
     layout, secret = parse_layout({0: "0-99,16000-16383", 1: "100-9999", 2: "10000-15999"}), "pa ss w0rd"
-    with Fleet(Spec("t", 3, 1, layout, explicit=True), version, password=secret) as fleet:
+    with Fleet(ClusterSpec("t", 3, 1, layout, explicit=True), version, password=secret) as fleet:
         fleet.start()
         first, second = ProgressLog(), ProgressLog()
         cluster_helpers.run(fleet, progress=first)

@@ -7,7 +7,7 @@ import pytest
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
 # Forming 3 shards with one replica each takes 3 config epochs, 3 slot assignments, 15 `CLUSTER MEET`s, 3 `CLUSTER
@@ -15,7 +15,7 @@ SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
 STEPS = (1, 2, 5, 6, 9, 14, 21, 23, 25)
 
 
-def write_where_safe(fleet: Fleet, view: View, dropped: Member) -> dict[str, str]:
+def write_where_safe(fleet: Fleet, view: ClusterView, dropped: Member) -> dict[str, str]:
     """Write keys to every serving primary, except where `dropped` would hold the only copy."""
     keys: dict[str, str] = {}
     for member, node in view.nodes.items():

@@ -11,13 +11,13 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, eventually
 from tests.support.core import each_version
 from tests.support.operation import ProgressLog
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.model import ClusterSpec, Member
+from valkeyctl.dataplane.view import ClusterView
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
-def formed(fleet: Fleet) -> tuple[View, dict[str, str]]:
+def formed(fleet: Fleet) -> tuple[ClusterView, dict[str, str]]:
     """Start and form the cluster, and write keys to every shard. Return the observed state and the keys."""
     fleet.start()
     view = cluster_helpers.run(fleet)
@@ -128,7 +128,10 @@ def test_shard_that_replicates_another_shard_regains_its_slots(version: str) -> 
 
 def test_address_reused_by_other_instance_is_not_joined(version: str) -> None:
     """Another instance reuses the address of a former member. The two clusters must not merge."""
-    with Fleet(SPEC, version) as fleet, Fleet(Spec("u", 3, 0, cluster_helpers.spec_of(3, 0).layout), version) as other:
+    with (
+        Fleet(SPEC, version) as fleet,
+        Fleet(ClusterSpec("u", 3, 0, cluster_helpers.spec_of(3, 0).layout), version) as other,
+    ):
         formed(fleet)
         old = fleet.servers[Member(0, 1)].address
         fleet.stop(Member(0, 1))

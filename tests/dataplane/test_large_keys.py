@@ -24,7 +24,7 @@ from valkeyctl.dataplane.cluster.slots import large_keys
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import MigrateKeys
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.loop import MAX_ATTEMPTS
 
 LIMIT = 128 * MIB
@@ -45,7 +45,7 @@ class ScaleOut:
     """A cluster of one shard, and a second shard that has joined it. `slot` is one of those that will migrate."""
 
     fleet: Fleet
-    spec: Spec
+    spec: ClusterSpec
     slot: int
 
     def key(self, number: int = 0) -> str:

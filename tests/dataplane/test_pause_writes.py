@@ -14,7 +14,7 @@ from tests.dataplane.servers import Fleet, eventually
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, set_config
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.view import ClusterView, Role
 from valkeyctl.operations.steps.pause import SyncState
 
 AOF = {"appendonly": "yes", "appendfsync": "everysec"}
@@ -46,7 +46,7 @@ class PrimaryWriter:
         return self.acknowledged
 
 
-def quiesce(fleet: Fleet, primaries: Collection[Member]) -> View:
+def quiesce(fleet: Fleet, primaries: Collection[Member]) -> ClusterView:
     assert set_config(fleet.dialer, fleet.directory(), SHUTDOWN_DIRECTIVES) == {}
     endpoints = {member: fleet.directory()[member] for member in primaries}
     assert pause_writes(fleet.dialer, endpoints, for_s=60) == {}

@@ -29,7 +29,7 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.slots import migrate
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Credentials
-from valkeyctl.dataplane.model import Member, Migration, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member, Migration
 
 THREE = formed_spec(3)
 FOUR = formed_spec(4, 0, planned_layout(4, THREE.layout))
@@ -64,7 +64,7 @@ def test_key_by_key_migration_loses_no_write(version: str) -> None:
         assert_no_write_lost(fleet, written, keys)
 
 
-def run_and_kill_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: str) -> None:
+def run_and_kill_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: ClusterSpec, phase: str) -> None:
     """Run a reconcile, and kill it when the first key-by-key migration reaches `phase`."""
 
     def die(*_: object) -> None:

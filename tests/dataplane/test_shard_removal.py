@@ -16,12 +16,14 @@ from tests.dataplane.redirecting_client import RedirectingClient
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.support.core import core_on_newest
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 
 
-def formed_spec(shards: int, layout: dict[int, str]) -> Spec:
+def formed_spec(shards: int, layout: dict[int, str]) -> ClusterSpec:
     """Return the spec of a formed cluster with an explicit layout and one replica per shard."""
-    return Spec("t", shards, 1, parse_layout(layout), explicit=True, formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
+    return ClusterSpec(
+        "t", shards, 1, parse_layout(layout), explicit=True, formed=True, node_timeout_ms=NODE_TIMEOUT_MS
+    )
 
 
 #: The leaving shard has few slots, because their number affects only the duration of the test.

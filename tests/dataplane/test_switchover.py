@@ -22,16 +22,16 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
 from valkeyctl.dataplane.cluster.steps import ClusterSwitchover
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 SWITCHED = replace(SPEC, primaries={0: 1, 1: 1, 2: 1})
 
 
-def roles(view: View) -> dict[int, int]:
+def roles(view: ClusterView) -> dict[int, int]:
     return {shard: member.ordinal for shard, member in cluster_helpers.primaries(view).items()}
 
 
@@ -109,7 +109,7 @@ def test_timed_out_switchover_is_reported_and_retried(version: str) -> None:
         messages: list[str] = []
         plans: list[ClusterPlan] = []
 
-        def planner(spec: Spec, view: View) -> ClusterPlan:
+        def planner(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
             next_plan = plan(spec, view)
             if isinstance(next_plan, Steps) and ClusterSwitchover(replica, primary) in next_plan.actions:
                 plans.append(next_plan)
@@ -162,7 +162,7 @@ def test_scale_in_switches_over_before_removing_replicas(version: str) -> None:
         view = cluster_helpers.run(fleet, replace(wide, primaries={0: 2, 1: 1, 2: 2}))
         assert [str(node.member) for node in leaving_primaries(wide, view, keep=2)] == ["s0-2", "s2-2"]
 
-        def scale_in_planner(spec: Spec, view: View) -> ClusterPlan:
+        def scale_in_planner(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
             return plan_scale_in(spec, view, keep=2)
 
         with Writer(fleet) as writer:

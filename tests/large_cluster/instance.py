@@ -20,7 +20,7 @@ from tests.unit.kube import pod_builders
 from tests.unit.kube.fake_api import FakeApi, Object
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, equal_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.connection import ApiConnection
 from valkeyctl.kube.api.kubeconfig import resolve
@@ -35,10 +35,10 @@ REPLICAS = 5
 GOLDEN = Path(__file__).parents[1] / "golden" / "manifests" / "cluster.yaml"
 
 
-def spec_of(shards: int, **fields: Any) -> Spec:
+def spec_of(shards: int, **fields: Any) -> ClusterSpec:
     """Return the spec of a cluster with `REPLICAS` replicas per shard. `fields` override the defaults."""
     defaults = {"layout": equal_layout(shards), "formed": True, "node_timeout_ms": NODE_TIMEOUT_MS}
-    return Spec(INSTANCE, shards, REPLICAS, **(defaults | fields))
+    return ClusterSpec(INSTANCE, shards, REPLICAS, **(defaults | fields))
 
 
 class CountingApi(FakeApi):
@@ -79,7 +79,7 @@ class _DirectConnection(ApiConnection):
 class Instance:
     """A healthy instance, as a successful `pulumi up` leaves it. `api` is a client of `fake`."""
 
-    spec: Spec
+    spec: ClusterSpec
     servers: Servers
     fake: CountingApi
     api: Api

@@ -17,9 +17,9 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import equal_layout, planned_layout
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 TIMEOUT_S = 120.0
 
@@ -28,7 +28,7 @@ TIMEOUT_S = 120.0
 class Scenario:
     """A spec, and the state of the nodes in each pass of its reconcile."""
 
-    spec: Spec
+    spec: ClusterSpec
     passes: Sequence[Sequence[Node]]
 
 
@@ -75,7 +75,7 @@ SCENARIOS: Mapping[str, Callable[[int], Scenario]] = {
 class Pass:
     """One pass of the reconcile loop. `cpu_s` covers the observation, the plan, and the simulated servers' replies."""
 
-    view: View
+    view: ClusterView
     plan: ClusterPlan
     cpu_s: float
 
@@ -87,7 +87,7 @@ def run_passes(servers: Servers, scenario: Scenario) -> list[Pass]:
     servers.set_nodes(scenario.passes[0])
     started = time.process_time()
 
-    def record(spec: Spec, view: View) -> ClusterPlan:
+    def record(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         nonlocal started
         passes.append(Pass(view, plan(spec, view), time.process_time() - started))
         if len(passes) == len(scenario.passes):

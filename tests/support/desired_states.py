@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState, ReplicationSection, SentinelConfig
 
 
-def cluster_state(owner: str, spec: Spec, **common: Any) -> DesiredState:
+def cluster_state(owner: str, spec: ClusterSpec, **common: Any) -> DesiredState:
     """Return the desired state of a sharded cluster with the given `spec`."""
     layout = describe_layout(spec.layout)
     section = ClusterSection(

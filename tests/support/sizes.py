@@ -6,7 +6,7 @@ from dataclasses import replace
 from tests.support.bundle import agent_bundle
 from tests.support.desired_states import cluster_state
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import ExternalAddress, Spec, pod_name
+from valkeyctl.dataplane.model import ClusterSpec, ExternalAddress, pod_name
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions, with_pod_problems
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import KEY, render_desired_state
@@ -30,7 +30,7 @@ def written_config_maps(shards: int, replicas: int) -> dict[str, int]:
     The instance has the longest name and a load balancer for each member. Its update has failed after many steps, with
     every Pod outdated and broken for a different cause.
     """
-    spec = Spec(LONGEST_NAME, shards, replicas, planned_layout(shards))
+    spec = ClusterSpec(LONGEST_NAME, shards, replicas, planned_layout(shards))
     names = {member: pod_name(spec.instance, member) for member in spec.members}
     external = {
         str(member): ExternalAddress(hostname=f"{name}.valkey.example.com", ips=("203.100.113.200",), port=6379)

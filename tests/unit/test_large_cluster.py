@@ -19,7 +19,7 @@ from valkeyctl.agent.reconcile.health import check_cluster
 from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import Phase, View
+from valkeyctl.dataplane.view import ClusterView, Phase
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 
 SMALL, LARGE = 4, 16
@@ -55,7 +55,7 @@ def function_calls(work: Callable[[], object]) -> int:
 
 def planning_calls(instance: Instance, name: str) -> int:
     scenario = planning.SCENARIOS[name](instance.spec.shards)
-    views = [View(one.view.outcomes) for one in planning.run_passes(instance.servers, scenario)]
+    views = [ClusterView(one.view.outcomes) for one in planning.run_passes(instance.servers, scenario)]
     return max(function_calls(partial(plan, scenario.spec, view)) for view in views)
 
 

@@ -42,7 +42,7 @@ from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
-from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
+from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, ClusterSpec, Member, pluralize
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ServerView
@@ -367,7 +367,10 @@ def _recorded(found: FoundInstance) -> Overview:
 
 
 def _current(
-    recorded: Overview, status: InstanceStatus | None, observation: _Observation, limits: Mapping[Member, PodLimits]
+    recorded: Overview,
+    status: InstanceStatus | None,
+    observation: _StatusObservation,
+    limits: Mapping[Member, PodLimits],
 ) -> Overview:
     """Build the overview of an instance whose servers were queried."""
     pods = observation.pods
@@ -418,7 +421,7 @@ def _known_zones(found: FoundInstance, read_zones: Mapping[str, str]) -> Mapping
     return {**(found.status.zones if found.status else {}), **read_zones}
 
 
-def _tolerance(found: FoundInstance, current: Overview, observation: _Observation) -> list[Condition]:
+def _tolerance(found: FoundInstance, current: Overview, observation: _StatusObservation) -> list[Condition]:
     """Return the condition `FaultTolerant` with its remedy, if it applies."""
     zones = _known_zones(found, observation.zones)
     primaries = observation.report.primaries
@@ -429,7 +432,7 @@ def _tolerance(found: FoundInstance, current: Overview, observation: _Observatio
     ]
 
 
-def _with_agent_checks(found: FoundInstance, current: Overview, observation: _Observation) -> Overview:
+def _with_agent_checks(found: FoundInstance, current: Overview, observation: _StatusObservation) -> Overview:
     """Add the condition `FailoverReady`. An instance that would not fail over is Degraded."""
     desired = found.desired
     is_ready = current.phase == Phase.READY
@@ -505,7 +508,7 @@ def _lease_holder(found: FoundInstance) -> str:
 
 
 @dataclass(frozen=True)
-class _Observation:
+class _StatusObservation:
     """The result of querying an instance. `outcomes` has each server's reply or error; `todo` is the plan."""
 
     report: Report | GroupReport
@@ -518,11 +521,11 @@ class _Observation:
     advice: Sequence[str] = ()
 
 
-def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _Observation:
+def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _StatusObservation:
     discovery = found.discovery
     desired = found.desired.as_cluster
     detailed = _desired_spec(found)
-    spec = Spec(
+    spec = ClusterSpec(
         found.instance,
         desired.shards,
         desired.replicas,
@@ -539,10 +542,10 @@ def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _Observation:
     outdated = any(pod.outdated for pod in pods if pod.member in spec.members)
     todo = lines_of(plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view))
     rows = cluster_rows(spec, view, pods, zones)
-    return _Observation(report(spec, view), pods, zones, view.outcomes, todo, rows)
+    return _StatusObservation(report(spec, view), pods, zones, view.outcomes, todo, rows)
 
 
-def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Observation:
+def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _StatusObservation:
     api = found.api
     namespace = found.namespace
     instance = found.instance
@@ -569,7 +572,7 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
     advice = partition_advice(observed.view, placement, uses_lease=uses_lease)
     if not advice and observed.report.phase is Phase.READY and observed.view.primaries:
         advice = partition_warning(desired, observed.view.primaries[0].member, placement)
-    return _Observation(
+    return _StatusObservation(
         observed.report,
         pods,
         zones,
@@ -599,7 +602,7 @@ def _sentinel_pods(access: SentinelAccess | None) -> list[PodState]:
     return pods if access.config.own else [replace(pod, outdated=False) for pod in pods]
 
 
-def _desired_spec(found: FoundInstance) -> Spec | None:
+def _desired_spec(found: FoundInstance) -> ClusterSpec | None:
     """Read the desired-state ConfigMap's spec, which has more detail than the status. None if missing or unreadable."""
     try:
         desired = read_desired_state(found.api, found.namespace, found.instance)

@@ -12,13 +12,13 @@ from valkeyctl.agent.files import USERS
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, View
+from valkeyctl.dataplane.view import ClusterView, Condition, NodeView, Role, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import config_name
@@ -134,7 +134,9 @@ def source_overview(source: SourceConfig, report: SourceReport | None, record: S
 NOT_IN_SPEC = "no longer in the spec: the next `pulumi up` deletes it"
 
 
-def cluster_rows(spec: Spec, view: View, pods: Sequence[PodState], zones: Mapping[str, str]) -> list[MemberOverview]:
+def cluster_rows(
+    spec: ClusterSpec, view: ClusterView, pods: Sequence[PodState], zones: Mapping[str, str]
+) -> list[MemberOverview]:
     """Return the rows of a cluster's desired members, followed by those that a scale-in removes."""
     by_member = {pod.member: pod for pod in pods}
     offsets = {node.node_id: node.offset for node in view.nodes.values()}

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
-from valkeyctl.dataplane.model import Member, Spec, join_names
-from valkeyctl.dataplane.view import Absent, ObservedServer, ReplicaLink, Unreachable, View
+from valkeyctl.dataplane.model import ClusterSpec, Member, join_names
+from valkeyctl.dataplane.view import Absent, ClusterView, ObservedServer, ReplicaLink, Unreachable
 
 #: How many attempts at a load or a full synchronization count as progress. Further attempts indicate a loop.
 MAX_TRANSFER_ATTEMPTS = 3
@@ -155,7 +155,7 @@ class Deadline:
         if self._restarts[member, milestone] < MAX_TRANSFER_ATTEMPTS:
             self.record(member, milestone, size)
 
-    def observe_cluster(self, spec: Spec, view: View) -> None:
+    def observe_cluster(self, spec: ClusterSpec, view: ClusterView) -> None:
         """Record the progress of a cluster's servers, membership, planned switchovers and slot migrations."""
         self.observe_servers(view.outcomes.values())
         for member, node in view.nodes.items():

@@ -165,7 +165,7 @@ class Migration:
 
 
 @dataclass(frozen=True)
-class Spec:
+class ClusterSpec:
     """The desired state of one cluster: `shards` * (1 + `replicas`) members.
 
     Attributes:

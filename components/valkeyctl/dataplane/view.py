@@ -266,7 +266,7 @@ Outcome = NodeView | Unreachable | Absent
 ServerT = TypeVar("ServerT", bound=ObservedServer)
 
 
-class Observation(Generic[ServerT]):
+class ObservedServers(Generic[ServerT]):
     """The base of an observation of servers, which has an outcome for every member."""
 
     outcomes: Mapping[Member, ServerT | Unreachable | Absent]
@@ -288,7 +288,7 @@ class Observation(Generic[ServerT]):
 
 
 @dataclass(frozen=True)
-class View(Observation[NodeView]):
+class ClusterView(ObservedServers[NodeView]):
     """One observation of a cluster, with an outcome for every desired and leaving member.
 
     `without_data` holds the missing members that are known to have no data: they have no PVC, and no Pod in which a

@@ -40,7 +40,7 @@ from valkeyctl.operations.report.drift import may_be_transformed, read_drift, re
 from valkeyctl.operations.report.state import is_formed, is_ready, refuse_newer_state
 from valkeyctl.operations.steps.scale_in.shards import require_shard_drained
 from valkeyctl.operations.steps.teardown import begin_deletion
-from valkeyctl.operations.steps.updater import DriftQuery, Observation, Topology
+from valkeyctl.operations.steps.updater import DriftObservation, DriftQuery, Topology
 from valkeyctl.operations.topology.cluster import ClusterTopology
 from valkeyctl.operations.topology.replication import ReplicationTopology
 from valkeyctl.providers.base import Props, Provider
@@ -149,7 +149,7 @@ class AssignmentProvider(Provider):
 
     def _observe_before_change(
         self, topology: Topology, change: SpecChange, query: DriftQuery, request: Request
-    ) -> Observation | None:
+    ) -> DriftObservation | None:
         """Query the servers for the steps that a changed spec requires.
 
         Returns None without a query if the update replaces no Pod, moves no slot and has no drift to repair.

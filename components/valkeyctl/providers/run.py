@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from valkeyctl.kube.pods.volumes import Claim
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.observe.pending import PlannedTemplates
-from valkeyctl.operations.steps.updater import Observation
+from valkeyctl.operations.steps.updater import DriftObservation
 from valkeyctl.providers.detailed_diff import ChangedInputs
 from valkeyctl.providers.pulumi_compat import EngineConnection, PulumiEngine, adapt_server, find_request_urn
 from valkeyctl.providers.replace_guard import KnownConnections, KnownResources, ResourceKey
@@ -36,7 +36,7 @@ class Run:
         self.has_downtime: dict[ResourceKey, bool] = {}
         self.outdated_claims: dict[ResourceKey, Sequence[Claim]] = {}
         self.templates: dict[ResourceKey, PlannedTemplates] = {}
-        self.refreshed: dict[ResourceKey, Observation] = {}
+        self.refreshed: dict[ResourceKey, DriftObservation] = {}
         self._engine: EngineConnection | None = None
 
     def start(self) -> None:

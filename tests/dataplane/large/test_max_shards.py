@@ -9,14 +9,14 @@ from tests.dataplane.redirecting_client import writing
 from tests.dataplane.scaling import assert_no_write_lost, fill, formed_spec, scale
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import MAX_SHARDS, Spec
+from valkeyctl.dataplane.model import MAX_SHARDS, ClusterSpec
 
 #: The production value. With this many servers on one machine, some respond late.
 NODE_TIMEOUT_MS = 5000
 FORMATION_TIMEOUT_S = 120.0
 
 
-def spec_with(shards: int, before: Spec | None = None) -> Spec:
+def spec_with(shards: int, before: ClusterSpec | None = None) -> ClusterSpec:
     layout = planned_layout(shards, before.layout) if before else None
     return replace(formed_spec(shards, layout=layout), node_timeout_ms=NODE_TIMEOUT_MS)
 

@@ -21,7 +21,7 @@ from valkeyctl.agent.reconcile.lock import ReconcileLock, ReconcileResult
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.topology.cluster import ClusterReconcilePolicy
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.leases.reconcile import ensure_lease
 from valkeyctl.kube.records.desired_state import write_desired_state
@@ -160,7 +160,7 @@ class LeaderEnv:
         ensure_lease(self.api, "valkey", "sessions", OWNER)
         ensure_status(self.api, "valkey", "sessions", OWNER)
 
-    def publish_state(self, spec: Spec, *, self_heal: bool = True, paused: bool = False) -> None:
+    def publish_state(self, spec: ClusterSpec, *, self_heal: bool = True, paused: bool = False) -> None:
         """Publish the desired state for the agents, as `pulumi up` does."""
         write_desired_state(self.api, "valkey", cluster_state(OWNER, spec, port=PORT, heal=self_heal, paused=paused))
 

@@ -23,14 +23,14 @@ from valkeyctl.agent.reconcile.lock import Outcome, ReconcileResult
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.kube.labels import ROLE_LABEL
 from valkeyctl.kube.leases.holder import this_process
 from valkeyctl.kube.leases.reconcile import RELEASE_REQUEST_ANNOTATION, LeaseRequest, LockTiming, acquire
 from valkeyctl.kube.records.status import mark_destroying
 
-SPEC = Spec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)
+SPEC = ClusterSpec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)
 FORMED = replace(SPEC, formed=True)
 LOCAL, REPLICA = Member(0, 0), Member(1, 1)
 
@@ -54,7 +54,7 @@ def formed(env: LeaderEnv) -> LeaderEnv:
     return env
 
 
-def ready(env: LeaderEnv, spec: Spec = FORMED) -> bool:
+def ready(env: LeaderEnv, spec: ClusterSpec = FORMED) -> bool:
     return plan(spec, observe_once(env.fleet, spec)) == Done()
 
 

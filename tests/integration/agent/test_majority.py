@@ -17,12 +17,12 @@ from tests.unit.kube.pod_builders import PODS, SETS, workload
 from valkeyctl.agent.reconcile import placement
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.desired_state import write_desired_state
 from valkeyctl.kube.records.status import parse_status, write_bootstrap, write_zones
 
-SPEC = Spec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)
+SPEC = ClusterSpec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)
 PROMOTED = Member(1, 1)
 
 

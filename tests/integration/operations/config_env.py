@@ -13,9 +13,9 @@ from tests.support.core import VERSION_PARAMS
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 
-SPEC = Spec("sessions", 1, 1, planned_layout(1))
+SPEC = ClusterSpec("sessions", 1, 1, planned_layout(1))
 PASSWORD = "very-secret-password"  # noqa: S105 - of a test
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
 BEFORE = {"hz": "10", "locale-collate": ""}

@@ -22,7 +22,7 @@ from tests.integration.providers.sentinel_env import monitored_by_sentinels
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.kube.api.objects import timestamp
 
 MAX_SIZE = 3
@@ -158,7 +158,7 @@ def elastic_env(
     fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
     with ExitStack() as stack:
         if architecture == "cluster":
-            spec = Spec("sessions", 3, replicas, planned_layout(3))
+            spec = ClusterSpec("sessions", 3, replicas, planned_layout(3))
             fleet = stack.enter_context(Fleet(spec, "9.1", password=PASSWORD, namespace="valkey"))
             sets = ElasticSets(fake, fleet)
             env = RolloutEnv(fake, sets, fleet)

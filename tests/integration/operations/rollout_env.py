@@ -14,7 +14,7 @@ from tests.integration.operations.stateful_sets import StatefulSets
 from tests.integration.providers.replication_env import PASSWORD, SECRET, AssignmentEnv
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -47,7 +47,7 @@ def rollout_envs(
     volumes: bool = False,
 ) -> Iterator[RolloutEnv]:
     fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
-    spec = Spec("sessions", shards, replicas, planned_layout(shards))
+    spec = ClusterSpec("sessions", shards, replicas, planned_layout(shards))
     options = {"appendonly": "yes"} if volumes else {}
     with Fleet(spec, version, options, password=PASSWORD, namespace="valkey") as fleet:
         fleet.start()

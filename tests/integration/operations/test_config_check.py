@@ -20,7 +20,7 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, with_memory_limit, wor
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations.inputs.props import AssignmentInputs
@@ -30,7 +30,7 @@ from valkeyctl.operations.steps.config.verify import ConfigMismatchError, verify
 
 pytestmark = pytest.mark.core
 
-SPEC = Spec("sessions", 1, 1, planned_layout(1))
+SPEC = ClusterSpec("sessions", 1, 1, planned_layout(1))
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 DESIRED_CONFIG = {"hz": "10", "maxmemory-policy": "noeviction", "notify-keyspace-events": "KEA"}
 EVENTS = "/api/v1/namespaces/valkey/events"

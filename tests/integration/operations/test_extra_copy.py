@@ -27,7 +27,7 @@ from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedEr
 from valkeyctl.operations.steps.rollout import crashes, temporary_replicas
 from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.execute import ClusterRollout, GroupRollout
-from valkeyctl.operations.steps.updater import Observation
+from valkeyctl.operations.steps.updater import DriftObservation
 
 NEW = "r2"
 #: In a cluster, shard 0 has this key.
@@ -209,7 +209,7 @@ def test_preview_names_the_rollout_of_a_transform(
 
     assert "replace Pods: s0-1, then switch over" in preview(generation=99, digest="other")
     assert "Pods may be replaced" in preview()
-    timed_out = Mock(return_value=Observation(up_to_date=False, problem="timed out"))
+    timed_out = Mock(return_value=DriftObservation(up_to_date=False, problem="timed out"))
     monkeypatch.setattr("valkeyctl.providers.assignment.read_drift_with_timeout", timed_out)
     assert "Pods may be replaced" in preview(generation=99, digest="other")
 

@@ -27,7 +27,7 @@ from tests.unit.kube.pod_builders import PODS, SETS, unschedulable, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -448,7 +448,7 @@ def test_drained_shard_is_scaled_down_to_make_room_for_new_replica(
     """Two shards without replicas become one with a replica, and no more than two Pods fit."""
     fleet, sets, left, new = no_replicas.fleet, no_replicas.sets, Member(1, 0), Member(0, 1)
     no_replicas.fake.put(f"{PODS}/sessions-{new}", unschedulable(0, 1, "0/3 nodes are available"))
-    fleet.spec = Spec("sessions", 1, 1, planned_layout(1), formed=True)
+    fleet.spec = ClusterSpec("sessions", 1, 1, planned_layout(1), formed=True)
     sets.declare(GOOD)
 
     def scale_down_and_schedule(

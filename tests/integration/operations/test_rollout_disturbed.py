@@ -11,8 +11,8 @@ from tests.integration.operations.rollout_env import RolloutEnv, env, remove_las
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.rollout import plan_roles
-from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.model import ClusterSpec, Member
+from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.operations.steps.rollout import evict, execute
 from valkeyctl.operations.steps.scale_in import replicas as scale_in
 
@@ -77,7 +77,7 @@ def test_empty_replica_is_rejoined_during_switchover(env: RolloutEnv, monkeypatc
     monkeypatch.setattr(execute, "SWITCHOVER_TIMEOUT_S", 15.0)
     lost: list[Member] = []
 
-    def planned(spec: Spec, view: View) -> ClusterPlan:
+    def planned(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         if not lost:
             lost.append(Member(2, 1))
             recreate_empty(env, *lost)

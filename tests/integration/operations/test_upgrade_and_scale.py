@@ -15,9 +15,9 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -30,11 +30,11 @@ def older(fake: FakeApi) -> Iterator[RolloutEnv]:
     yield from rollout_envs(fake, 2, 1, "8.1")
 
 
-def declare_newer(env: RolloutEnv, shards: int, version: str = "9.1") -> Spec:
+def declare_newer(env: RolloutEnv, shards: int, version: str = "9.1") -> ClusterSpec:
     """Apply new Pod templates and start the new shards, as Pulumi does before `SlotAssignment` runs."""
     fleet = env.fleet
     fleet.version = version
-    spec = Spec("sessions", shards, 1, planned_layout(shards, fleet.spec.layout), formed=True)
+    spec = ClusterSpec("sessions", shards, 1, planned_layout(shards, fleet.spec.layout), formed=True)
     new = [member for member in spec.members if member not in fleet.servers]
     if new:
         fleet.start(*new)
@@ -86,7 +86,7 @@ def migrate_before_upgrade(env: RolloutEnv) -> dict[str, str]:
     spec = declare_newer(env, 3)
     keys = cluster_helpers.write(env.fleet, Member(0, 0), spec.layout[2] & before[0])
 
-    def until_new_shard_has_slots(spec: Spec, view: View) -> ClusterPlan:
+    def until_new_shard_has_slots(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         return Done() if view.nodes[Member(2, 0)].slots else plan(spec, view)
 
     reconcile_cluster(
@@ -102,7 +102,7 @@ def migrate_before_upgrade(env: RolloutEnv) -> dict[str, str]:
 @pytest.mark.parametrize("shards", [2, 3], ids=["reverted", "resumed"])
 def test_newer_shard_with_slots_does_not_block_upgrade(older: RolloutEnv, shards: int) -> None:
     keys = migrate_before_upgrade(older)
-    older.fleet.spec = Spec("sessions", shards, 1, planned_layout(shards), formed=True)
+    older.fleet.spec = ClusterSpec("sessions", shards, 1, planned_layout(shards), formed=True)
     outs = older.update(workload_revision=NEW, version="9.1.2")
     assert outs["phase"] == "Ready"
     assert len(outs["layout"]) == shards
@@ -117,7 +117,7 @@ def test_upgrade_with_scale_out_is_revertible_until_old_pod_is_replaced(older: R
     assert PreflightProvider().check({}, wanted).failures == []
     refused = PreflightProvider().check({}, {**wanted, "shards": 3.0}).failures
     assert 'Set `version: "9.1"`' in refused[0].reason
-    older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
+    older.fleet.spec = ClusterSpec("sessions", 2, 1, planned_layout(2), formed=True)
     older.sets.declare(GOOD)
     assert older.update(version="8.1.8")["phase"] == "Ready"
     assert lines(older) == {"8.1."}
@@ -125,7 +125,7 @@ def test_upgrade_with_scale_out_is_revertible_until_old_pod_is_replaced(older: R
 
 def test_reverting_version_after_migration_fails_with_remedy(older: RolloutEnv) -> None:
     migrate_before_upgrade(older)
-    older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
+    older.fleet.spec = ClusterSpec("sessions", 2, 1, planned_layout(2), formed=True)
     older.sets.declare(GOOD)
     with pytest.raises(UpdateFailedError) as raised:
         older.update(version="8.1.8")

@@ -15,7 +15,7 @@ from tests.integration.providers.replication_env import PASSWORD, SECRET, STATUS
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
@@ -81,7 +81,7 @@ def running(fake: FakeApi, version: str = "9.1", options: Mapping[str, str] | No
     """Start unconfigured cluster nodes, and write their password Secret."""
     encoded = base64.b64encode(PASSWORD.encode()).decode()
     fake.put(SECRET, {"data": {"password": encoded}})
-    spec = Spec("sessions", SHARDS, REPLICAS, planned_layout(SHARDS))
+    spec = ClusterSpec("sessions", SHARDS, REPLICAS, planned_layout(SHARDS))
     with Fleet(spec, version, options or {}, password=PASSWORD) as fleet:
         fleet.start()
         yield ClusterEnv(fake, fleet)

@@ -10,14 +10,14 @@ from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.sentinel.model import SentinelView, sentinel
-from valkeyctl.dataplane.view import Status, View
+from valkeyctl.dataplane.view import ClusterView, Status
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.observe.limits import PodLimits
 
 MB = 1_000_000
 
 
-def with_memory(view: View, policy: str, used: int, *, expiring: int = 0) -> View:
+def with_memory(view: ClusterView, policy: str, used: int, *, expiring: int = 0) -> ClusterView:
     """Return `view` with both members of shard 0 using `used` MB of 100 MB."""
     memory = Memory(100 * MB, policy, expiring=expiring, counted=used * MB)
     return change(change(view, S00, memory=memory), S01, memory=memory)

@@ -7,7 +7,7 @@ from tests.support.desired_states import cluster_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
@@ -62,10 +62,12 @@ def test_ensure_status_keeps_existing_status(api: Api, fake: FakeApi) -> None:
 
 def test_destroy_removes_desired_state_and_status(api: Api, fake: FakeApi) -> None:
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True))
-    write_desired_state(api, "valkey", cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), formed=True)))
+    write_desired_state(
+        api, "valkey", cluster_state(OWNER, ClusterSpec("sessions", 1, 0, planned_layout(1), formed=True))
+    )
     mark_destroying(api, "valkey", "sessions", OWNER)
     assert read_desired_state(api, "valkey", "sessions") is None
-    write_desired_state(api, "valkey", cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1))))
+    write_desired_state(api, "valkey", cluster_state(OWNER, ClusterSpec("sessions", 1, 0, planned_layout(1))))
     delete_runtime_objects(api, "valkey", "sessions", {OWNER})
     assert STATUS not in fake.objects
     assert DESIRED_STATE not in fake.objects

@@ -9,7 +9,7 @@ import pytest
 from tests.support.desired_states import cluster_state, group_state
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout, planned_layout
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, DesiredStateError
 from valkeyctl.kube.records.desired_state import (
@@ -28,7 +28,7 @@ from valkeyctl.operations.inputs.props import ClusterInputs
 
 PATH = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
 OWNER = "acme/valkey/prod/sessions"
-SPEC = Spec("sessions", 3, 1, planned_layout(3), formed=True, node_timeout_ms=5000)
+SPEC = ClusterSpec("sessions", 3, 1, planned_layout(3), formed=True, node_timeout_ms=5000)
 SENTINELS = SentinelConfig(
     name="valkey.sessions",
     set_name="sessions-sentinel",
@@ -107,7 +107,7 @@ def test_state_of_a_newer_release_is_read_without_its_unknown_keys(api: Api, fak
     fake.put(PATH, {"data": {KEY: state_json(release="99.1.0", users=["ann"])}})
     found = read_desired_state(api, "valkey", "sessions")
     assert found is not None
-    assert found.as_cluster.spec == Spec("sessions", 1, 0, planned_layout(1))
+    assert found.as_cluster.spec == ClusterSpec("sessions", 1, 0, planned_layout(1))
 
 
 @pytest.mark.parametrize(

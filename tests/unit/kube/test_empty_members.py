@@ -8,7 +8,7 @@ from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S21, absent
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod, terminating
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery
@@ -50,7 +50,7 @@ def test_member_has_no_data_if_no_server_ran_in_its_pod(
 
 
 def test_member_with_volume_may_always_have_data(api: Api, fake: FakeApi) -> None:
-    persistent: Spec = replace(SPEC, persistent=True)
+    persistent: ClusterSpec = replace(SPEC, persistent=True)
     assert (
         mark_members_without_data(persistent, VIEW, MemberDiscovery(api, "valkey", "sessions")).without_data
         == frozenset()

@@ -9,7 +9,7 @@ from tests.unit.dataplane.cluster.world import Unsafe, World
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.plan.rollout import plan_rollout
@@ -25,8 +25,8 @@ from valkeyctl.operations.plan.rollout_model import (
 MAX_STEPS = 200
 
 
-def spec_of(shards: int, replicas: int, **fields: object) -> Spec:
-    return replace(Spec("t", shards, replicas, planned_layout(shards), formed=True), **fields)  # type: ignore[arg-type]
+def spec_of(shards: int, replicas: int, **fields: object) -> ClusterSpec:
+    return replace(ClusterSpec("t", shards, replicas, planned_layout(shards), formed=True), **fields)  # type: ignore[arg-type]
 
 
 def pod_of(member: Member, **fields: object) -> PodState:
@@ -37,7 +37,7 @@ def pod_of(member: Member, **fields: object) -> PodState:
 class Rollout:
     """A cluster in a rolling update. By default, it matches its spec except that all Pods are outdated."""
 
-    spec: Spec
+    spec: ClusterSpec
     world: World
     pods: dict[Member, PodState]
     options: RolloutOptions = field(default_factory=RolloutOptions)
@@ -47,7 +47,7 @@ class Rollout:
     def next(self) -> RolloutStep:
         return plan_rollout(ObservedCluster(self.spec, self.world.view()), self.pods, self.options)
 
-    def set_spec(self, spec: Spec, version: str) -> None:
+    def set_spec(self, spec: ClusterSpec, version: str) -> None:
         """Change the shards and the version at once. New members start with the new version."""
         self.world.version = version
         self.world.change_spec(replace(spec, primaries={}, persistent=False))
@@ -117,7 +117,7 @@ class Rollout:
         return taken
 
 
-def simulate_rollout(spec: Spec, *, parallel: int = 1, outdated: bool = True, version: str = "9.1.2") -> Rollout:
+def simulate_rollout(spec: ClusterSpec, *, parallel: int = 1, outdated: bool = True, version: str = "9.1.2") -> Rollout:
     world = formed(replace(spec, primaries={}, persistent=False), version=version)
     pods = {member: pod_of(member, outdated=outdated) for member in spec.members}
     return Rollout(spec, world, pods, RolloutOptions(parallel))

@@ -13,7 +13,7 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, store, workload
 from tests.unit.providers.instance import NAMESPACE, OWNER, props
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.errors import ChangeRefusedError
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, write_status
@@ -24,7 +24,9 @@ from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.version import VERSION
 
 Object = dict[str, Any]
-STATE = cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), formed=True, persistent=True), release=VERSION)
+STATE = cluster_state(
+    OWNER, ClusterSpec("sessions", 1, 0, planned_layout(1), formed=True, persistent=True), release=VERSION
+)
 SHARED = SentinelConfig(name="valkey.sessions", set_name="shared-sentinel", replicas=3, quorum=2, own=False)
 TLS = {"secretName": "new"}
 OPERATOR = {"user": "_operator", "secretName": "sessions-system", "key": "_operator"}

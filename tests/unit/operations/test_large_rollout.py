@@ -19,12 +19,12 @@ from valkeyctl.dataplane import deadline, wait
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.copies import Copy
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
-from valkeyctl.dataplane.view import Absent, ReplicaLink, View
+from valkeyctl.dataplane.view import Absent, ClusterView, ReplicaLink
 from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import Crash, PodState
 from valkeyctl.operations.inputs.props import InstanceRef
@@ -51,7 +51,7 @@ SYNCING = ReplicaLink(up=False, syncing=True, was_up=False)
 CRASH = Crash(SERVER_CONTAINER, "exited with 139", "2026-01-01T00:00:00Z", 300)
 
 
-class LargeCluster(Rollout[Spec, View, Action]):
+class LargeCluster(Rollout[ClusterSpec, ClusterView, Action]):
     """The real rollout on simulated Pods, with a PodDisruptionBudget that allows one eviction at a time.
 
     `link_of` returns a new Pod's link from the seconds since it was created, or None while its server is down.
@@ -143,27 +143,29 @@ class LargeCluster(Rollout[Spec, View, Action]):
         self.replaced_at[member] = self.now
         self.most_down = max(self.most_down, len(self._down()))
 
-    def observe(self) -> View:
+    def observe(self) -> ClusterView:
         links = {member: self._link(member) for member in SPEC.members}
-        view = View({m: replace(self._servers[m], link=link) if link else Absent(m) for m, link in links.items()})
+        view = ClusterView(
+            {m: replace(self._servers[m], link=link) if link else Absent(m) for m, link in links.items()}
+        )
         self.deadline.observe_cluster(SPEC, view)
         return view
 
-    def _reconcile(self, planner: Callable[[Spec, View], Plan[Action]]) -> View:
-        def plan(view: View) -> Plan[Action]:
+    def _reconcile(self, planner: Callable[[ClusterSpec, ClusterView], Plan[Action]]) -> ClusterView:
+        def plan(view: ClusterView) -> Plan[Action]:
             return planner(SPEC, view)
 
         work = Mock(observe=self.observe, plan=plan, background_failures=lambda _: (), records=lambda *_: ())
         return reconcile.run(work, deadline_s=float("inf"), deadline=self.deadline)
 
-    def _current_spec(self) -> Spec:
+    def _current_spec(self) -> ClusterSpec:
         return SPEC
 
-    def _plan(self, spec: Spec, view: View) -> Plan[Action]:  # noqa: ARG002
+    def _plan(self, spec: ClusterSpec, view: ClusterView) -> Plan[Action]:  # noqa: ARG002
         waits = tuple(Wait(member, "it is in sync") for member in self._down())
         return Steps((), waits) if waits else Done()
 
-    def _observed(self, spec: Spec, view: View) -> ObservedInstance:  # noqa: ARG002
+    def _observed(self, spec: ClusterSpec, view: ClusterView) -> ObservedInstance:  # noqa: ARG002
         def other_member(shard: int, _preferred: int | None = None) -> Member:
             return Member(shard, 1 - self.primaries[shard])
 
@@ -178,7 +180,7 @@ class LargeCluster(Rollout[Spec, View, Action]):
         instance.pending_work.return_value = PendingWork(frozenset(self._down()))
         return cast("ObservedInstance", instance)
 
-    def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002
+    def _switch_over(self, primaries: Mapping[int, int], view: ClusterView) -> None:  # noqa: ARG002
         self.primaries.update(primaries)
 
 

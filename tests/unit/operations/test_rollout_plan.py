@@ -13,9 +13,9 @@ from tests.unit.dataplane.cluster.views import DOWN, absent, change, formed, unr
 from tests.unit.operations.rollout_world import Rollout, pod_of, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout, planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.operations.inputs.props import parse_inputs
 from valkeyctl.operations.plan.rollout import plan_meanwhile, plan_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.plan.rollout_model import (
@@ -33,7 +33,7 @@ from valkeyctl.operations.topology.cluster import ClusterTopology
 S00, S01, S10, S11, S20, S21, S30, S31 = spec_of(4, 1).members
 
 
-def next_step(rollout: Rollout, view: View | None = None, **changes: object) -> RolloutStep:
+def next_step(rollout: Rollout, view: ClusterView | None = None, **changes: object) -> RolloutStep:
     """Return the next step. `changes` override Pod fields by member name, e.g. `s0_1={"server_running": False}`."""
     pods = dict(rollout.pods)
     for name, fields in changes.items():
@@ -243,7 +243,7 @@ def test_persistent_only_copies_are_replaced_one_at_a_time() -> None:
     assert next_step(rollout, begun) == Await("s0-0 is still writing its AOF")
 
 
-def with_version(rollout: Rollout, version: str, *members: Member) -> View:
+def with_version(rollout: Rollout, version: str, *members: Member) -> ClusterView:
     view = rollout.world.view()
     for member in members:
         view = change(view, member, version=version)
@@ -323,7 +323,7 @@ def test_preview_includes_switchovers_to_pinned_primaries() -> None:
     assert all(line.endswith(" 1 key)") and "DATA LOSS" in line for line in output), output
 
 
-def with_spare(spec: Spec, spare: int | None) -> Spec:
+def with_spare(spec: ClusterSpec, spare: int | None) -> ClusterSpec:
     """Return the spec with shard `spare` owning no slots."""
     if spare is None:
         return spec

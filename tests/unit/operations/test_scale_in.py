@@ -13,7 +13,7 @@ import pytest
 from tests.unit.dataplane.cluster.views import formed
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.errors import BlockedError
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.sentinel.model import SentinelView, sentinel
 from valkeyctl.dataplane.view import Unreachable
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
@@ -28,7 +28,7 @@ SHARDS = 3
 def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = Mock()
     monkeypatch.setattr(DnsExpiry, "wait", wait)
-    spec = Spec("t", SHARDS, 2, planned_layout(SHARDS), formed=True)
+    spec = ClusterSpec("t", SHARDS, 2, planned_layout(SHARDS), formed=True)
     view = formed(replace(spec, primaries=dict.fromkeys(range(leaving), 2))).view()
     found: Any = SimpleNamespace(api=None, discovery=dict, dialer=None, spec=spec, observe=lambda: view)
     deadlines = list[float]()
@@ -53,7 +53,7 @@ def test_every_switchover_through_sentinels_first_waits_for_dns(monkeypatch: pyt
 def test_scale_in_must_leave_a_good_copy(
     replicas: int, state: str, cause: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    spec = Spec("t", 1, 2, planned_layout(1), formed=True)
+    spec = ClusterSpec("t", 1, 2, planned_layout(1), formed=True)
     pods = [Mock(member=member, terminating=False, volume_terminating=False) for member in spec.members[: 1 + replicas]]
     setattr(pods[0], state, True)
     move = Mock()

@@ -21,10 +21,10 @@ from tests.unit.operations.node_views import node
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.view import ClusterView, Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.kube.records.desired_state import (
@@ -76,26 +76,28 @@ def test_shard_with_unreachable_member_is_kept() -> None:
 
 
 @pytest.fixture(scope="module")
-def three() -> View:
+def three() -> ClusterView:
     """Return the view of three shards that own all slots."""
-    return formed_world(Spec("sessions", 3, 1, planned_layout(3))).view()
+    return formed_world(ClusterSpec("sessions", 3, 1, planned_layout(3))).view()
 
 
-def test_unstarted_pod_does_not_block_if_other_shards_own_all_slots(three: View) -> None:
+def test_unstarted_pod_does_not_block_if_other_shards_own_all_slots(three: ClusterView) -> None:
     s3_0 = Member(3, 0)
     assert deletion_blocker(3, shard_state_of(3, {s3_0}, three)) == ""
     assert "s3-0 did not respond" in deletion_blocker(3, shard_state_of(3, {s3_0}, absent(three, Member(1, 0))))
 
 
 @pytest.mark.parametrize("disconnect", [absent, unreachable])
-def test_unreachable_slot_owner_is_named_and_awaited(three: View, disconnect: Callable[[View, Member], View]) -> None:
+def test_unreachable_slot_owner_is_named_and_awaited(
+    three: ClusterView, disconnect: Callable[[ClusterView, Member], ClusterView]
+) -> None:
     """An unreachable replica is not named, because its reply cannot change the result."""
     state = shard_state_of(3, {Member(3, 0)}, disconnect(disconnect(three, Member(1, 0)), S2_1))
     assert deletion_blocker(3, state).endswith("s3-0 did not respond, and neither did the other slot owners s1-0")
     assert state.inconclusive
 
 
-def test_unreachable_shard_known_to_own_slots_is_refused_immediately(three: View) -> None:
+def test_unreachable_shard_known_to_own_slots_is_refused_immediately(three: ClusterView) -> None:
     state = shard_state_of(2, {S2_0, S2_1}, absent(three, S2_0, S2_1, Member(1, 0)))
     assert deletion_blocker(2, state) == "shard s2 may still hold data: s2-0, s2-1 did not respond"
     assert not state.inconclusive
@@ -114,7 +116,7 @@ def test_shard_with_data_or_paused_is_refused_without_waiting(state: ShardState)
     assert not state.inconclusive
 
 
-def test_shard_is_kept_if_any_peer_reports_it_as_slot_owner(three: View) -> None:
+def test_shard_is_kept_if_any_peer_reports_it_as_slot_owner(three: ClusterView) -> None:
     """The shard took the slots with a higher config epoch, which has not reached the former owner yet."""
     importer = foreign_peer(7, slots=SlotSet.span(0, 9), host="sessions-s3-0.x")
     view = add_peer(three, importer, [Member(2, 1)])
@@ -126,7 +128,7 @@ NEW = (Member(3, 0), Member(3, 1))
 
 def interrupted_scale_out(*, atomic: bool) -> World:
     """Return a scale-out from three to four shards that was interrupted during its first slot migration."""
-    three = Spec("t", 3, 1, planned_layout(3), formed=True)
+    three = ClusterSpec("t", 3, 1, planned_layout(3), formed=True)
     world = world_with_keys(three, atomic=atomic)
     world.change_spec(target(4, 1, three.layout))
     world.phases = lambda: 3  # slots are importing and their keys are sent, but ownership has not moved
@@ -152,12 +154,12 @@ def test_shard_importing_its_first_slots_is_kept(atomic: bool) -> None:  # noqa:
     )
 
 
-def test_target_of_migrating_slot_is_kept(three: View) -> None:
+def test_target_of_migrating_slot_is_kept(three: ClusterView) -> None:
     """Even if IMPORTING was cleared on the target by hand, the source still redirects new keys there with ASK."""
     importer = replace(
         three.nodes[Member(2, 0)], endpoint=Endpoint(NEW[0], "t-s3-0", "h", "a"), node_id="new", peers={}
     )
-    observed = View({**three.outcomes, NEW[0]: replace(importer, slots=SlotSet(), keys=0)})
+    observed = ClusterView({**three.outcomes, NEW[0]: replace(importer, slots=SlotSet(), keys=0)})
     assert deletion_blocker(3, shard_state_of(3, NEW[:1], observed)) == ""
     message = deletion_blocker(3, shard_state_of(3, NEW[:1], change(observed, Member(0, 0), migrating={7: "new"})))
     assert message == "shard s3 still holds data: it is importing slot 7"
@@ -174,7 +176,7 @@ def test_keys_on_primary_without_slots_block_deletion() -> None:
 
 @pytest.mark.parametrize("atomic", [False, True], ids=["key migration", "atomic migration"])
 def test_drained_shard_can_be_deleted(atomic: bool) -> None:  # noqa: FBT001
-    world = world_with_keys(Spec("t", 4, 1, planned_layout(4), formed=True), atomic=atomic)
+    world = world_with_keys(ClusterSpec("t", 4, 1, planned_layout(4), formed=True), atomic=atomic)
     world.change_spec(target(3, 1, world.spec.layout))
     assert finish(world) == Done()
     state = shard_state_of(3, NEW, world.view())

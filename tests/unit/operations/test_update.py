@@ -17,7 +17,7 @@ from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine, St
 from valkeyctl.operations.apply import update
 from valkeyctl.operations.inputs.props import InstanceRef, changed, parse_inputs
 from valkeyctl.operations.inputs.session import hold_update_lease
-from valkeyctl.operations.steps.updater import Observation, data_loss_blocker
+from valkeyctl.operations.steps.updater import DriftObservation, data_loss_blocker
 from valkeyctl.operations.topology.cluster import ClusterTopology
 from valkeyctl.providers.pulumi_compat import PulumiEngine
 
@@ -65,7 +65,7 @@ def test_blocker_is_data_loss_only_if_consent_removes_it(
 
 
 def test_preview_reports_data_loss_once() -> None:
-    observation = Observation(
+    observation = DriftObservation(
         up_to_date=False,
         todo=(PlanLine("any text", blocked=DATA_LOSS), PlanLine(DATA_LOSS.reason), PlanLine("other", blocked=OTHER)),
         data_loss=DATA_LOSS,

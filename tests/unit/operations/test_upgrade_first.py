@@ -16,7 +16,7 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.operations.plan.rollout import migration_waits_for_rollout
 from valkeyctl.operations.plan.rollout_model import Finished
@@ -29,7 +29,7 @@ def old_cluster(shards: int, replicas: int = 1) -> Rollout:
     return simulate_rollout(spec_of(shards, replicas, accept_data_loss=replicas == 0), outdated=False, version=OLD)
 
 
-def spec_from(rollout: Rollout, shards: int) -> Spec:
+def spec_from(rollout: Rollout, shards: int) -> ClusterSpec:
     return replace(
         spec_of(shards, rollout.spec.replicas, accept_data_loss=rollout.spec.accept_data_loss),
         layout=planned_layout(shards, rollout.spec.layout),

@@ -16,11 +16,11 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
-from valkeyctl.dataplane.view import Absent, View
+from valkeyctl.dataplane.view import Absent, ClusterView
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
@@ -135,9 +135,9 @@ def test_drained_shard_is_scaled_to_zero(fake: FakeApi) -> None:
     for shard in range(3):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
     discovery = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
-    world = World(Spec("t", 3, 1, planned_layout(3)))
+    world = World(ClusterSpec("t", 3, 1, planned_layout(3)))
     finish(world)
-    world.change_spec(Spec("t", 2, 1, planned_layout(2, planned_layout(3)), formed=True))
+    world.change_spec(ClusterSpec("t", 2, 1, planned_layout(2, planned_layout(3)), formed=True))
     completed: list[CompletedStep] = []
     while not completed:
         next_plan = plan(world.spec, world.view())
@@ -152,9 +152,9 @@ def test_drained_shard_is_scaled_to_zero(fake: FakeApi) -> None:
 
 
 def test_shard_counts_as_drained_despite_unscheduled_pod() -> None:
-    world = World(Spec("t", 4, 2, planned_layout(4)))
+    world = World(ClusterSpec("t", 4, 2, planned_layout(4)))
     finish(world)
-    world.change_spec(Spec("t", 3, 2, planned_layout(3, planned_layout(4)), formed=True))
+    world.change_spec(ClusterSpec("t", 3, 2, planned_layout(3, planned_layout(4)), formed=True))
     leaving = world.spec.leaving
     world.remove(Member(3, 2))
     world.remove(Member(0, 2))
@@ -167,7 +167,7 @@ def test_shard_counts_as_drained_despite_unscheduled_pod() -> None:
         world.settle()
     assert drained_shards(ClusterState(world.spec, world.view())) == (3,)
     assert drained_shards(ClusterState(world.spec, world.view(for_s=1.0))) == (), "a briefly absent Pod may return"
-    all_absent = View({member: Absent(member, 60.0) for member in (*world.spec.members, *leaving)})
+    all_absent = ClusterView({member: Absent(member, 60.0) for member in (*world.spec.members, *leaving)})
     assert drained_shards(ClusterState(world.spec, all_absent)) == (), "no node confirms that the shard is empty"
 
 

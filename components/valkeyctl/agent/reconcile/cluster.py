@@ -20,12 +20,12 @@ from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import coverage_problem, describe_layout
 from valkeyctl.dataplane.cluster.steps import Announce, ClusterSwitchover
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.placement.primaries import majority_switchovers, settled_roles
 from valkeyctl.dataplane.placement.tolerance import fault_tolerance, tolerance_in
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
-from valkeyctl.dataplane.view import Phase, View
+from valkeyctl.dataplane.view import ClusterView, Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.placement import placement_of
@@ -40,7 +40,7 @@ CLUSTER_TIMEOUT_S = 90.0
 class ClusterHealer:
     """The `Healer` of a cluster."""
 
-    _view: View
+    _view: ClusterView
 
     def __init__(self, reporter: ReconcileReporter[DesiredCluster]) -> None:
         self._reporter = reporter
@@ -73,7 +73,7 @@ class ClusterHealer:
     def on_failure(self, error: ValkeyctlError) -> None:
         """Keep the state that the error carries, if any."""
         view = getattr(error, "view", None)
-        if isinstance(view, View):
+        if isinstance(view, ClusterView):
             self._view = view
 
     def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
@@ -81,7 +81,7 @@ class ClusterHealer:
         del failed
         return cluster_status(self._spec, self._view, self._reporter.status)
 
-    def _plan(self, spec: Spec, view: View) -> ClusterPlan:
+    def _plan(self, spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         discovery = self._reporter.discovery
         if discovery.forbidden_members:
             # Members that this agent cannot see may be alive and hold data, so never take over from them.
@@ -89,7 +89,7 @@ class ClusterHealer:
         return plan(spec, mark_members_without_data(spec, view, discovery))
 
 
-def cluster_status(spec: Spec, view: View, previous: InstanceStatus) -> tuple[InstanceStatus, str]:
+def cluster_status(spec: ClusterSpec, view: ClusterView, previous: InstanceStatus) -> tuple[InstanceStatus, str]:
     """Return `previous` updated with the observed state, and why the cluster is not Ready."""
     observed = report(spec, view)
     # Only `pulumi up` sees the slots of a departing shard. Previews need them, so keep the last complete layout.
@@ -148,7 +148,7 @@ class MajorityGuard:
         reporter.announce(f"switching over to {targets[0]}: {domain} has {count} of {len(roles.primaries)} primaries")
         return self._switch_over(targets[0])
 
-    def _obstacle(self, target: Member, view: View, pods: Sequence[PodState]) -> str:
+    def _obstacle(self, target: Member, view: ClusterView, pods: Sequence[PodState]) -> str:
         """Return the operation that a switchover to `target` would disturb, or ""."""
         if not self._spec.formed or self._reporter.status.incomplete_bootstrap:
             return "the creation or a restore of the instance is incomplete"
@@ -176,7 +176,7 @@ class MajorityGuard:
         self._write_status(view)
         return ReconcileResult(Outcome.HEALED)
 
-    def _plan(self, spec: Spec, view: View) -> ClusterPlan:
+    def _plan(self, spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         """Plan the switchover only once, because one that fails pauses writes for 5 s, and only while healthy."""
         planned = plan(spec, view)
         if not isinstance(planned, Steps):
@@ -187,7 +187,7 @@ class MajorityGuard:
         actions = tuple(step for step in planned.actions if isinstance(step, allowed))
         return Steps(actions, planned.waits or (Wait(Member(*min(spec.primaries.items())), "it is the primary"),))
 
-    def _write_status(self, view: View) -> None:
+    def _write_status(self, view: ClusterView) -> None:
         """Write the status if it is outdated. The error of a failed `pulumi up` stays."""
         reporter = self._reporter
         status, not_ready_reason = cluster_status(self._spec, view, reporter.status)

@@ -13,14 +13,14 @@ from valkeyctl.dataplane.cluster.shards import Shard, decide_shards
 from valkeyctl.dataplane.cluster.slots.layout import Layout, union
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps, ready_condition
 from valkeyctl.dataplane.view import (
+    ClusterView,
     Condition,
     HasConditions,
     Phase,
     Status,
-    View,
     disks_written,
     join_truncated,
     members_present,
@@ -45,7 +45,7 @@ class Report(HasConditions):
     server_version: str
 
 
-def report(spec: Spec, view: View) -> Report:
+def report(spec: ClusterSpec, view: ClusterView) -> Report:
     """Derive the phase and conditions from an observation. Pure.
 
     The phase is Ready exactly when `plan` returns `Done` and no member fails to write to its PVC. Disks are checked

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import Action, Announce, Forget, Meet, SetEpoch
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.view import NodeView, Peer, Role, View
+from valkeyctl.dataplane.view import ClusterView, NodeView, Peer, Role
 
 LARGE_CLUSTER_NODES = 32
 """The member count above which each node meets only one unknown node per pass.
@@ -64,7 +64,7 @@ def meet_members(
             builder.add(Meet(node.member, other.member))
 
 
-def missing_links(view: View, nodes: Sequence[NodeView]) -> Iterator[tuple[NodeView, list[NodeView]]]:
+def missing_links(view: ClusterView, nodes: Sequence[NodeView]) -> Iterator[tuple[NodeView, list[NodeView]]]:
     """Yield each of `nodes` that does not know all the others (see `knows`), with those that it does not know.
 
     Each list starts after the node's own position and wraps around, so that the nodes meet different peers first.

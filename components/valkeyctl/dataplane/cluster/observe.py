@@ -24,13 +24,15 @@ from valkeyctl.dataplane.info import (
     server_version,
     supports_atomic_migration,
 )
-from valkeyctl.dataplane.model import Endpoint, Member, Spec, describe_endpoint, member_of_host
-from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Role, View
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member, describe_endpoint, member_of_host
+from valkeyctl.dataplane.view import Absent, ClusterView, NodeView, Outcome, Role
 
 _NOT_A_NODE = "the reply is not that of a Valkey cluster node"
 
 
-def observe(spec: Spec, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = TIMEOUT_S) -> View:
+def observe(
+    spec: ClusterSpec, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = TIMEOUT_S
+) -> ClusterView:
     """Query every desired and leaving member in parallel. Read-only.
 
     Does not raise for a member's failure: a member without an endpoint is `Absent`, and one that returns an error or
@@ -40,14 +42,14 @@ def observe(spec: Spec, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *,
     return observe_with_retry(dialer, timeout_s, lambda pool: observe_over(pool, spec, endpoints))
 
 
-def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, Endpoint]) -> View:
+def observe_over(pool: ConnectionPool, spec: ClusterSpec, endpoints: Mapping[Member, Endpoint]) -> ClusterView:
     """Observe like `observe`, but over an existing connection pool and without the retry."""
 
     def query(session: Client) -> Outcome:
         return _query_node(session, with_settings=spec.node_timeout_ms is not None or bool(spec.external))
 
     outcomes = observe_members(pool, spec.all_members, endpoints, query)
-    view = View({member: _unless_stopping_replica(outcome) for member, outcome in outcomes.items()})
+    view = ClusterView({member: _unless_stopping_replica(outcome) for member, outcome in outcomes.items()})
     return _with_open_slot_keys(pool, view)
 
 
@@ -100,7 +102,7 @@ def _check_identity(endpoint: Endpoint, host: str) -> None:
         raise errors.ConnectFailedError(f"this address now belongs to {other}", where=describe_endpoint(endpoint))
 
 
-def _with_open_slot_keys(pool: ConnectionPool, view: View) -> View:
+def _with_open_slot_keys(pool: ConnectionPool, view: ClusterView) -> ClusterView:
     """Add each node's key counts for the slots that are open on any node. Costs a round trip if there are any."""
     slots = sorted({slot for node in view.nodes.values() for slot in (*node.migrating, *node.importing)})
     if not slots:
@@ -112,4 +114,4 @@ def _with_open_slot_keys(pool: ConnectionPool, view: View) -> View:
         keys = {slot: count for slot, count in counts if isinstance(count, int) and count}
         return replace(view.nodes[session.endpoint.member], open_slot_keys=keys)
 
-    return View({**view.outcomes, **observe_members(pool, view.nodes, view.endpoints, count_keys)})
+    return ClusterView({**view.outcomes, **observe_members(pool, view.nodes, view.endpoints, count_keys)})

@@ -17,13 +17,13 @@ from valkeyctl.dataplane.cluster.steps import Action, RestorePingInterval, SetCl
 from valkeyctl.dataplane.model import (
     CLIENT_PORT_DIRECTIVE,
     HOSTNAME_DIRECTIVE,
+    ClusterSpec,
     Member,
-    Spec,
     client_announcement,
     is_external_host,
 )
 from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Blocked, Done, PlanBuilder, Steps, merge_blocked
-from valkeyctl.dataplane.view import NodeView, Role, View
+from valkeyctl.dataplane.view import ClusterView, NodeView, Role
 
 WAIT_FOR_BAN_EXPIRY = "all nodes keep it in CLUSTER NODES, which takes up to a minute after a CLUSTER FORGET"
 
@@ -114,7 +114,7 @@ def _has_outdated_entry(state: ClusterState, node: NodeView, *, external: bool) 
 ClusterPlan: TypeAlias = Done | Blocked | Steps[Action]
 
 
-def plan(spec: Spec, view: View) -> ClusterPlan:
+def plan(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
     """Return the next steps from the observed to the desired state, or `Done`. Pure and deterministic.
 
     The plan has only the steps that are safe given this observation; the caller applies them, observes and plans again.

@@ -29,13 +29,13 @@ from valkeyctl.dataplane.cluster.steps import (
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint, pluralize
+from valkeyctl.dataplane.model import ClusterSpec, EndpointSource, Member, describe_endpoint, pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.loop import Reconciler, run
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.progress import MigrationProgress, format_migration
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
-from valkeyctl.dataplane.view import Job, JobState, NodeView, Role, View
+from valkeyctl.dataplane.view import ClusterView, Job, JobState, NodeView, Role
 
 RETRY_SUFFIX = " (retry: the previous attempt had no effect)"
 """The suffix for a repeated `CLUSTER FAILOVER`, which returns OK whether or not the failover later succeeds."""
@@ -45,7 +45,7 @@ _REPORTED_ONCE = MigrateKeys | Meet | Announce
 
 
 def reconcile_cluster(
-    spec: Spec,
+    spec: ClusterSpec,
     discovery: EndpointSource,
     dialer: Dialer,
     *,
@@ -53,8 +53,8 @@ def reconcile_cluster(
     deadline: Deadline | None = None,
     operation: Operation = SILENT,
     missing_since: Mapping[Member, float] | None = None,
-    planner: Callable[[Spec, View], ClusterPlan] = plan,
-) -> View:
+    planner: Callable[[ClusterSpec, ClusterView], ClusterPlan] = plan,
+) -> ClusterView:
     """Reconcile a cluster to the desired state and return the final observation.
 
     `discovery` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. Observed progress
@@ -84,16 +84,16 @@ def reconcile_cluster(
 
 
 @dataclass
-class _ClusterReconciler(Reconciler[View, Action]):
+class _ClusterReconciler(Reconciler[ClusterView, Action]):
     """The `Reconciler` of one reconcile of a cluster."""
 
-    spec: Spec
+    spec: ClusterSpec
     pool: ConnectionPool
     members: MemberTracker[NodeView]
     new_nodes: NewNodeTracker
     clients: ClientTracker
     large_keys: LargeKeyCheck
-    planner: Callable[[Spec, View], ClusterPlan]
+    planner: Callable[[ClusterSpec, ClusterView], ClusterPlan]
     deadline: Deadline | None
     _has_sent_meet: bool = False
     _migration: MigrationProgress = field(default_factory=MigrationProgress)
@@ -106,14 +106,16 @@ class _ClusterReconciler(Reconciler[View, Action]):
     def name(self) -> str:
         return self.spec.instance
 
-    def observe(self) -> View:
+    def observe(self) -> ClusterView:
         outcomes = self.new_nodes.mark(self.members.observe())
-        view = View(self.clients.mark(outcomes, [member for member, at in self.members.endpoints.items() if at.ready]))
+        view = ClusterView(
+            self.clients.mark(outcomes, [member for member, at in self.members.endpoints.items() if at.ready])
+        )
         if self.deadline is not None:
             self.deadline.observe_cluster(self.spec, view)
         return view
 
-    def plan(self, view: View) -> ClusterPlan:
+    def plan(self, view: ClusterView) -> ClusterPlan:
         return self.large_keys.filter_plan(view, self.planner(self.spec, view))
 
     def apply(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
@@ -126,7 +128,7 @@ class _ClusterReconciler(Reconciler[View, Action]):
         self.large_keys.forget(failed)
         return failed
 
-    def bind_new_links(self, view: View) -> None:
+    def bind_new_links(self, view: ClusterView) -> None:
         """Send a ping over every cluster bus link if nodes have joined, now that all nodes know each other.
 
         A node that accepts a link from a peer that it does not know yet binds it to that peer only at the next ping. If
@@ -135,10 +137,10 @@ class _ClusterReconciler(Reconciler[View, Action]):
         if self._has_sent_meet:
             ping_from_all(self.pool, {member: node.endpoint for member, node in view.nodes.items()})
 
-    def summarize(self, view: View) -> str:
+    def summarize(self, view: ClusterView) -> str:
         return f"{len(view.nodes)} of {pluralize(len(view.outcomes), 'member')} reachable"
 
-    def background_failures(self, view: View) -> Iterator[tuple[Action, errors.ValkeyctlError]]:
+    def background_failures(self, view: ClusterView) -> Iterator[tuple[Action, errors.ValkeyctlError]]:
         """Yield the step that started each newly failed atomic migration, except in the first observation."""
         failed_jobs = {
             job.name: (node, job)
@@ -156,7 +158,7 @@ class _ClusterReconciler(Reconciler[View, Action]):
                 if (step.member, step.to_id, step.slots) == (node.member, job.other_id, job.slots):
                     yield step, _migration_error(node, job, view)
 
-    def after_plan(self, next_plan: ClusterPlan, view: View) -> str:
+    def after_plan(self, next_plan: ClusterPlan, view: ClusterView) -> str:
         """Update the migration progress, and measure the remaining slots once if the migration is slow."""
         migration = self._migration
         left = next_plan.slots_to_migrate if isinstance(next_plan, Steps) else EMPTY
@@ -168,7 +170,7 @@ class _ClusterReconciler(Reconciler[View, Action]):
             migration.sizes = measure_slots(self.pool, outgoing, self.members.endpoints)
         return message
 
-    def records(self, applied: Sequence[Action], view: View) -> tuple[CompletedStep, ...]:
+    def records(self, applied: Sequence[Action], view: ClusterView) -> tuple[CompletedStep, ...]:
         """Return the records of the applied steps. A repeated failover is marked, so it does not read as a success."""
         self._pending_failovers = {step for step in self._pending_failovers if not _is_primary(step.member, view)}
         retried = [step for step in applied if step in self._pending_failovers]
@@ -182,7 +184,7 @@ class _ClusterReconciler(Reconciler[View, Action]):
             *unreported,
         )
 
-    def status(self, view: View) -> str:
+    def status(self, view: ClusterView) -> str:
         """Return the migration progress, or the wait for a node whose ID may still be banned."""
         if migrated := self._migration.line():
             return f"{migrated}; {self.summarize(view)}"
@@ -191,18 +193,18 @@ class _ClusterReconciler(Reconciler[View, Action]):
             return f"{self.summarize(view)}; {Wait(min(recently_unknown), WAIT_FOR_BAN_EXPIRY).describe()}"
         return ""
 
-    def _are_on_target(self, slots: SlotSet, view: View) -> bool:
+    def _are_on_target(self, slots: SlotSet, view: ClusterView) -> bool:
         """Return whether the slots are on their target shards. A plan may lack migrations for other reasons."""
         state = ClusterState(self.spec, view)
         return slots.issubset(union(owned & state.target[member.shard] for member, owned in state.owned.items()))
 
 
-def _is_primary(member: Member, view: View) -> bool:
+def _is_primary(member: Member, view: ClusterView) -> bool:
     node = view.nodes.get(member)
     return node is not None and node.role is Role.PRIMARY
 
 
-def _migration_error(source: NodeView, job: Job, view: View) -> errors.ReplyError:
+def _migration_error(source: NodeView, job: Job, view: ClusterView) -> errors.ReplyError:
     """Return the error of a failed migration with both nodes' messages, because often only the target has the cause."""
     messages = [job.message]
     target = view.nodes.get(view.member_of_id.get(job.other_id, Member(-1, -1)))

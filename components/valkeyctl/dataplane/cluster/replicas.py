@@ -200,7 +200,7 @@ def _announce(sender: NodeView, other: NodeView, builder: PlanBuilder[Action]) -
 
 
 def plan_switchovers(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
-    """Plan a switchover to the members in `Spec.primaries`, one per pass and only if no other action is planned.
+    """Plan a switchover to the members in `ClusterSpec.primaries`, one per pass and only if no other action is planned.
 
     CLUSTER FAILOVER loses no acknowledged write and pauses writes only briefly, provided that the replica is in sync
     and a majority of the primaries votes for it. It is planned only in that state, and for one shard at a time:

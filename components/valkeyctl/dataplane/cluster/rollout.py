@@ -18,13 +18,13 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import minor_version
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
 from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
-from valkeyctl.dataplane.view import NodeView, View
+from valkeyctl.dataplane.view import ClusterView, NodeView
 
 
-def plan_roles(spec: Spec, view: View) -> ClusterPlan:
+def plan_roles(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
     """Plan the switchovers to the members in `spec.primaries`, until every node knows the new primaries. Pure.
 
     Does not wait for the former primary to resynchronize, because it may be unable to replicate a newer version.
@@ -41,7 +41,7 @@ def plan_roles(spec: Spec, view: View) -> ClusterPlan:
     return Steps(tuple(builder.actions), waits) if builder.actions or waits else Done()
 
 
-def plan_scale_in(spec: Spec, view: View, *, keep: int) -> ClusterPlan:
+def plan_scale_in(spec: ClusterSpec, view: ClusterView, *, keep: int) -> ClusterPlan:
     """Plan the switchovers before a scale-in, so that every primary has an ordinal below `keep`. Pure.
 
     `spec` must include the members that will be removed. A shard whose primary is unknown is waited for, because that
@@ -61,7 +61,7 @@ def plan_scale_in(spec: Spec, view: View, *, keep: int) -> ClusterPlan:
     return Steps(repair.actions if isinstance(repair, Steps) else (), waits)
 
 
-def leaving_primaries(spec: Spec, view: View, *, keep: int) -> tuple[NodeView, ...]:
+def leaving_primaries(spec: ClusterSpec, view: ClusterView, *, keep: int) -> tuple[NodeView, ...]:
     """Return the primaries that the scale-in would remove: those with an ordinal of `keep` or higher."""
     state = ClusterState(spec, view)
     owners = (owner_of(state, shard) for shard in decide_shards(state))
@@ -98,7 +98,7 @@ def _plan_shard_scale_in(
         builder.wait(best.member, f"it is ready for a switchover from {primary.member}, which is being removed")
 
 
-def defer_migration_until_upgraded(spec: Spec, view: View, *, outdated: bool) -> Spec:
+def defer_migration_until_upgraded(spec: ClusterSpec, view: ClusterView, *, outdated: bool) -> ClusterSpec:
     """Return the spec, with `keep_slots` set if Pods are `outdated` and the servers run different minor versions.
 
     Slots cannot migrate back from a newer server to an older one. Upgrading all members first keeps every later layout

@@ -10,7 +10,7 @@ from itertools import chain
 
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind, StaleNode
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked
 from valkeyctl.dataplane.view import NodeView, Outcome, Role
 
@@ -19,7 +19,7 @@ NODE_TIMEOUT_MS = 15000
 MARGIN_S = 1.0
 
 
-def ping_cycle_s(spec: Spec) -> float:
+def ping_cycle_s(spec: ClusterSpec) -> float:
     """Return the seconds within which every node pings every other: half the node timeout, plus a margin."""
     return (spec.node_timeout_ms or NODE_TIMEOUT_MS) / 2000 + MARGIN_S
 

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
-from valkeyctl.dataplane.model import Address, Member, Spec, is_external_host, member_of_host, service_of_host
-from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Peer, Unreachable, View
+from valkeyctl.dataplane.model import Address, ClusterSpec, Member, is_external_host, member_of_host, service_of_host
+from valkeyctl.dataplane.view import Absent, ClusterView, NodeView, Outcome, Peer, Unreachable
 
 
 class StaleKind(Enum):
@@ -76,7 +76,7 @@ class StaleNode:
         return f"{self.host or self.address or 'a node without an address'} (node {self.node_id[:8]})"
 
 
-def find_stale_nodes(spec: Spec, view: View) -> tuple[StaleNode, ...]:
+def find_stale_nodes(spec: ClusterSpec, view: ClusterView) -> tuple[StaleNode, ...]:
     """Return all stale nodes, sorted by ID. Ignores the temporary entries of handshakes."""
     entries: dict[str, dict[Member, Peer]] = defaultdict(dict)
     stale_ids = view.entries.keys() - view.member_of_id.keys()
@@ -88,7 +88,7 @@ def find_stale_nodes(spec: Spec, view: View) -> tuple[StaleNode, ...]:
     return tuple(_classify(spec, view, node_id, entries[node_id]) for node_id in sorted(entries))
 
 
-def _classify(spec: Spec, view: View, node_id: str, entries: Mapping[Member, Peer]) -> StaleNode:
+def _classify(spec: ClusterSpec, view: ClusterView, node_id: str, entries: Mapping[Member, Peer]) -> StaleNode:
     host = next((peer.host for peer in entries.values() if peer.host), "")
     member = member_of_host(spec.instance, host) if _has_own_domain(view, host, entries.values()) else None
     if member is None:
@@ -102,7 +102,7 @@ def _classify(spec: Spec, view: View, node_id: str, entries: Mapping[Member, Pee
     return StaleNode(node_id, kind, member, entries)
 
 
-def _has_own_domain(view: View, host: str, peers: Iterable[Peer]) -> bool:
+def _has_own_domain(view: ClusterView, host: str, peers: Iterable[Peer]) -> bool:
     """Return whether `host` is in the instance's DNS domain, or is an external name of one of its nodes.
 
     An external name does not show the namespace, but the cluster bus port is derived from it.
@@ -121,7 +121,7 @@ def _kind_of_member(outcome: Outcome, node_id: str) -> StaleKind:
     return StaleKind.GONE if replaced else StaleKind.AWAY
 
 
-def _kind_of_nameless(view: View, peers: Collection[Peer]) -> StaleKind:
+def _kind_of_nameless(view: ClusterView, peers: Collection[Peer]) -> StaleKind:
     """Classify a node whose host name no member knows.
 
     A host name arrives a few seconds after a MEET, and the slots may arrive slightly earlier. A node that matches no
@@ -145,7 +145,7 @@ def _is_dead(peers: Collection[Peer]) -> bool:
     return all(peer.failed or not peer.address for peer in peers)
 
 
-def _member_at_address(view: View, peers: Iterable[Peer]) -> Member | None:
+def _member_at_address(view: ClusterView, peers: Iterable[Peer]) -> Member | None:
     """Return the member that now has the address of a node without a known host name, or None.
 
     A repeated MEET clears the host name in the peer's entry. If the node is then reset, it has a new ID, and the old

@@ -8,8 +8,8 @@ from functools import cached_property
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, planned_layout, slots_moved, union
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind, StaleNode, find_stale_nodes
-from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import Absent, JobState, NodeView, Role, Unreachable, UnreachableReason, View
+from valkeyctl.dataplane.model import ClusterSpec, Member
+from valkeyctl.dataplane.view import Absent, ClusterView, JobState, NodeView, Role, Unreachable, UnreachableReason
 
 MISSING_MEMBER_TIMEOUT_S = 10.0
 """How long to wait for a missing member that no node knows before continuing without it."""
@@ -19,8 +19,8 @@ MISSING_MEMBER_TIMEOUT_S = 10.0
 class ClusterState:
     """The spec, one observation, and the facts derived from them. Properties are computed lazily and cached."""
 
-    spec: Spec
-    view: View
+    spec: ClusterSpec
+    view: ClusterView
 
     @cached_property
     def nodes(self) -> Mapping[Member, NodeView]:
@@ -196,7 +196,7 @@ class ClusterState:
         """Return the layout to reconcile toward now.
 
         It is the spec's layout if that is explicit or needs the fewest migrations, otherwise the nearest balanced
-        layout. Leaving shards are included with no slots. With `Spec.keep_slots`, every shard keeps its slots.
+        layout. Leaving shards are included with no slots. With `ClusterSpec.keep_slots`, every shard keeps its slots.
         """
         final = self._final_layout
         if not self.spec.keep_slots:
@@ -208,7 +208,7 @@ class ClusterState:
 
     @cached_property
     def _final_layout(self) -> Layout:
-        """Return the target layout without regard to `Spec.keep_slots`."""
+        """Return the target layout without regard to `ClusterSpec.keep_slots`."""
         spec = self.spec
         padding = (EMPTY,) * (spec.span - spec.shards)
         desired = spec.layout + padding

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.connection.reuse import ReusingDialer
 from valkeyctl.dataplane.info import DiskProblem, StillLoadingError
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
 from valkeyctl.dataplane.settings import parse_config_get
-from valkeyctl.dataplane.view import Absent, Observation, Unreachable, UnreachableReason
+from valkeyctl.dataplane.view import Absent, ObservedServers, Unreachable, UnreachableReason
 
 TIMEOUT_S = 2.0
 #: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
@@ -294,7 +294,7 @@ _TRANSIENT_REASONS = (UnreachableReason.TIMEOUT, UnreachableReason.CONNECT_FAILE
 """Failures that an immediate retry may resolve."""
 
 
-ViewT = TypeVar("ViewT", bound=Observation[Any])
+ViewT = TypeVar("ViewT", bound=ObservedServers[Any])
 
 
 def observe_with_retry(dialer: Dialer, timeout_s: float, observe: Callable[[ConnectionPool], ViewT]) -> ViewT:

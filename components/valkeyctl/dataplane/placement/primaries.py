@@ -9,14 +9,14 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.replicas import is_switchover_candidate, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.placement.spread import ShardRoles, spread
 from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 
-def settled_roles(spec: Spec, view: View) -> ShardRoles | None:
+def settled_roles(spec: ClusterSpec, view: ClusterView) -> ShardRoles | None:
     """Return the roles in the shards that own slots, with the pins of `spec`.
 
     Returns None while the cluster needs any other work. The set of synchronized replicas and their locations would be
@@ -37,8 +37,8 @@ def settled_roles(spec: Spec, view: View) -> ShardRoles | None:
 
 
 def with_spread_primaries(
-    spec: Spec, view: View, placement: Placement, *, prefer_zero: bool, nodes_first: bool = False
-) -> Spec:
+    spec: ClusterSpec, view: ClusterView, placement: Placement, *, prefer_zero: bool, nodes_first: bool = False
+) -> ClusterSpec:
     """Return `spec` with the most evenly spread primaries, or unchanged without `settled_roles`. Pins are kept."""
     if (roles := settled_roles(spec, view)) is None:
         return spec
@@ -46,7 +46,7 @@ def with_spread_primaries(
     return replace(spec, primaries={**spec.primaries, **spread(roles, placement)})
 
 
-def with_protected_majority(spec: Spec, view: View, placement: Placement) -> Spec:
+def with_protected_majority(spec: ClusterSpec, view: ClusterView, placement: Placement) -> ClusterSpec:
     """Return `spec` with the `majority_switchovers` that are necessary once its pins are applied."""
     if (roles := settled_roles(spec, view)) is None:
         return spec

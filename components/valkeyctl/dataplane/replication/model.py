@@ -22,7 +22,7 @@ from valkeyctl.dataplane.info import (
 )
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, member_of_host
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.view import Absent, Observation, ObservedServer, Role, Unreachable
+from valkeyctl.dataplane.view import Absent, ObservedServer, ObservedServers, Role, Unreachable
 
 MEMBER_TIMEOUT_S = 10.0
 """Seconds to wait for unresponsive members before the best responding member is promoted."""
@@ -191,7 +191,7 @@ Outcome: TypeAlias = ServerView | Unreachable | Absent
 
 
 @dataclass(frozen=True)
-class ReplicationView(Observation[ServerView]):
+class ReplicationView(ObservedServers[ServerView]):
     """One observation, with an outcome for every desired or leaving member.
 
     `baseline_offsets` is additional information from the agents. It maps the last primary's replication ID to the

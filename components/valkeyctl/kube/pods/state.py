@@ -10,8 +10,8 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import Member, Spec, one_line, pluralize
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.model import ClusterSpec, Member, one_line, pluralize
+from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, age_s, annotation_of, condition_of, path_of, terminating
@@ -600,7 +600,7 @@ def server_has_run(status: Object) -> bool:
     return False
 
 
-def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery) -> View:
+def mark_members_without_data(spec: ClusterSpec, view: ClusterView, discovery: MemberDiscovery) -> ClusterView:
     """Return the view with `without_data` set to the unresponsive members that cannot hold data.
 
     These are the members whose Pod is gone or has never started its server. A terminating Pod does not qualify: its

@@ -25,9 +25,9 @@ from valkeyctl.dataplane.model import (
     MAX_REPLICAS,
     MAX_SHARDS,
     Address,
+    ClusterSpec,
     ExternalAddress,
     Member,
-    Spec,
     pod_name,
 )
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
@@ -147,8 +147,8 @@ class ClusterSection:
     Attributes:
         layout: The planned slots of each shard, such as `{"s0": "0-5460"}`.
         slots: The layout that the user wrote, by shard number, or None if `layout` was computed.
-        node_timeout_ms: The servers' `cluster-node-timeout`. See `Spec`.
-        takeover_after_s: The delay of a takeover without an election, or None to disable takeovers. See `Spec`.
+        node_timeout_ms: The servers' `cluster-node-timeout`. See `ClusterSpec`.
+        takeover_after_s: The delay of a takeover without an election, or None to disable takeovers. See `ClusterSpec`.
         primary_ordinals: The ordinal of the pinned primary, by shard.
         spread_primaries: The axes, "zone" or "node", across which `pulumi up` spreads the primaries of the other
             shards evenly. The first one has priority.
@@ -353,9 +353,9 @@ class DesiredCluster(CommonState):
         return layout_of(self.cluster.layout)
 
     @cached_property
-    def spec(self) -> Spec:
+    def spec(self) -> ClusterSpec:
         """The input of the cluster planner, without consent to data loss. Raises InvalidSlotsError."""
-        return Spec(
+        return ClusterSpec(
             instance=self.instance,
             shards=self.shards,
             replicas=self.replicas,

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.errors import DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import ReplicationView
-from valkeyctl.dataplane.view import Phase, View
+from valkeyctl.dataplane.view import ClusterView, Phase
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
@@ -189,7 +189,7 @@ def report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: Progres
         error.cause = "; ".join(filter(None, (error.cause, describe_failing_syncs(failing))))
         error.remedy = FAILING_SYNC_REMEDY
     view = getattr(error, "view", None)
-    if isinstance(view, View | ReplicationView):
+    if isinstance(view, ClusterView | ReplicationView):
         pods = mark_served_data(pods, view.outcomes.values())
         # The planner knows only that members are missing, so its remedy may discard their data. The Pods show why they
         # are missing, so the advice that follows from them goes first.

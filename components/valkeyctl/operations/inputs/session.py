@@ -14,7 +14,7 @@ import valkey
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
 from valkeyctl.dataplane.errors import AuthFailedError, ValkeyctlError
-from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import DesiredStateError, KubeError
@@ -149,7 +149,7 @@ def hold_update_lease(api: Api, ref: InstanceRef, engine: Engine) -> AbstractCon
 
 
 DesiredT = TypeVar("DesiredT", ClusterInputs, GroupInputs)
-SpecT = TypeVar("SpecT", Spec, ReplicationSpec)
+SpecT = TypeVar("SpecT", ClusterSpec, ReplicationSpec)
 
 
 @dataclass(frozen=True)
@@ -173,7 +173,7 @@ class Session(Generic[DesiredT, SpecT]):
         return self.spec.members
 
 
-ClusterSession = Session[ClusterInputs, Spec]
+ClusterSession = Session[ClusterInputs, ClusterSpec]
 ReplicationSession = Session[GroupInputs, ReplicationSpec]
 AnySession = ClusterSession | ReplicationSession
 

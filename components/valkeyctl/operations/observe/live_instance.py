@@ -11,10 +11,10 @@ from dataclasses import dataclass, replace
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Dialer
-from valkeyctl.dataplane.model import MAX_REPLICAS, Spec, member_of_host
+from valkeyctl.dataplane.model import MAX_REPLICAS, ClusterSpec, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ServerView
 from valkeyctl.dataplane.replication.observe import observe as observe_group
-from valkeyctl.dataplane.view import NodeView, View
+from valkeyctl.dataplane.view import ClusterView, NodeView
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
@@ -33,9 +33,9 @@ class LiveInstance:
     api: Api
     discovery: MemberDiscovery
     dialer: Dialer
-    spec: Spec
+    spec: ClusterSpec
 
-    def observe(self) -> View:
+    def observe(self) -> ClusterView:
         """Observe all existing members as cluster nodes."""
         return observe(self.spec, self.discovery(), self.dialer, timeout_s=REPLY_TIMEOUT_S)
 
@@ -66,7 +66,7 @@ def find_instance(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveInstance | N
     shards = len(sizes)
     # A StatefulSet may have been scaled by hand beyond the supported number of replicas.
     replicas = min(MAX_REPLICAS, max(0, max(sizes) - 1))
-    spec = Spec(ref.instance, shards, replicas, planned_layout(shards), formed=True)
+    spec = ClusterSpec(ref.instance, shards, replicas, planned_layout(shards), formed=True)
     return LiveInstance(api, discovery, dialer, spec)
 
 

@@ -19,8 +19,8 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.info import DiskProblem, minor_version, minor_version_tuple
-from valkeyctl.dataplane.model import Member, Spec, pluralize
-from valkeyctl.dataplane.view import ObservedServer, Role, View
+from valkeyctl.dataplane.model import ClusterSpec, Member, pluralize
+from valkeyctl.dataplane.view import ClusterView, ObservedServer, Role
 from valkeyctl.kube.pods.state import OUT_OF_MEMORY, PodState, VolumeChange
 from valkeyctl.operations.plan.next_primaries import choose_next_primaries, predict_final_primaries
 from valkeyctl.operations.plan.rollout_model import (
@@ -334,7 +334,7 @@ def _downgrade_refusal(
     )
 
 
-def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str) -> bool:
+def migration_waits_for_rollout(spec: ClusterSpec, view: ClusterView, pods: Pods, version: str) -> bool:
     """Return whether slot migration will wait for the rollout (see `defer_migration_until_upgraded`).
 
     New shards start with the desired `version` ("" if unknown), and receive no slots before they run.
@@ -372,7 +372,7 @@ def preview_rollout(
     for entry in queue:
         shard = entry.shard
         members = entry.members
-        scope = f" of shard {shard.index}" if isinstance(instance.spec, Spec) else ""
+        scope = f" of shard {shard.index}" if isinstance(instance.spec, ClusterSpec) else ""
         if instance.spec.replicas == 0:
             order = _describe_only_member(instance, shard, pods[members[0]], adds_replica=adds_replica)
         elif pods[min(members)].volume_change is VolumeChange.ADD:

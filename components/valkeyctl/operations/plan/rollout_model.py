@@ -12,7 +12,7 @@ from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.copies import Copy, Flaw, flaw_of
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, StepT
 from valkeyctl.dataplane.reconcile.steps import BaseStep
@@ -20,7 +20,7 @@ from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.state import ReplicationState
-from valkeyctl.dataplane.view import NodeView, ObservedServer, View
+from valkeyctl.dataplane.view import ClusterView, NodeView, ObservedServer
 from valkeyctl.dataplane.wait import POLL_S
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 
@@ -177,7 +177,7 @@ class ObservedInstance(Protocol):
         has_lost_slots: The owner of some slots is missing.
     """
 
-    spec: Spec | ReplicationSpec
+    spec: ClusterSpec | ReplicationSpec
     shards: Mapping[int, ObservedShard]
     extra_copies: Collection[Member]
     accepts_data_loss: bool
@@ -214,14 +214,14 @@ def copy_flaw(instance: ObservedInstance, pods: Pods, member: Member) -> Flaw | 
 class ObservedCluster:
     """The `ObservedInstance` of a cluster."""
 
-    def __init__(self, spec: Spec, view: View, extra_copies: Collection[Member] = ()) -> None:
+    def __init__(self, spec: ClusterSpec, view: ClusterView, extra_copies: Collection[Member] = ()) -> None:
         self.extra_copies = extra_copies
         self._state = ClusterState(
             replace(defer_migration_until_upgraded(spec, view, outdated=True), primaries={}), view
         )
         self._shards = decide_shards(self._state)
         self._primaries = {shard.index: node for shard in self._shards if (node := owner_of(self._state, shard))}
-        self.spec: Spec | ReplicationSpec = spec
+        self.spec: ClusterSpec | ReplicationSpec = spec
         self.shards: Mapping[int, ObservedShard] = {
             shard.index: ObservedShard(
                 shard.index,
@@ -273,7 +273,7 @@ class ObservedGroup:
         self._state = ReplicationState(replace(spec, primary=None), view)
         self._primary = None if spec.has_source else decide_primary(self._state).primary
         primary = self._primary.member if self._primary else None
-        self.spec: Spec | ReplicationSpec = spec
+        self.spec: ClusterSpec | ReplicationSpec = spec
         self.shards: Mapping[int, ObservedShard] = {
             0: ObservedShard(0, self._state.nodes, primary, spec.primary, takes_no_writes=spec.has_source)
         }

@@ -35,7 +35,7 @@ from valkeyctl.operations.steps.auth.secret_distribution import describe_drift
 from valkeyctl.operations.steps.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.steps.pods.prefetch import observation_reads
 from valkeyctl.operations.steps.scale_in.replicas import departing_members
-from valkeyctl.operations.steps.updater import DriftQuery, Observation, Topology, health_outputs
+from valkeyctl.operations.steps.updater import DriftObservation, DriftQuery, Topology, health_outputs
 from valkeyctl.operations.topology.external import with_external_addresses
 
 #: Seconds before the retry in `read_drift`.
@@ -44,7 +44,7 @@ RETRY_DELAY_S = 1.0
 BRIEF_TIMEOUT_S = 15.0
 
 
-def read_drift(topology: Topology, query: DriftQuery, *, was_ready: bool = False) -> Observation:
+def read_drift(topology: Topology, query: DriftQuery, *, was_ready: bool = False) -> DriftObservation:
     """Compare the instance with its desired state. A failed request yields an Unreachable observation.
 
     `was_ready` is whether the instance was Ready with this desired state when it was last observed. Drift is then
@@ -57,12 +57,14 @@ def read_drift(topology: Topology, query: DriftQuery, *, was_ready: bool = False
     return _compare(topology, replace(query, timeout_s=STATUS_TIMEOUT_S))
 
 
-def read_drift_with_timeout(topology: Topology, query: DriftQuery) -> Observation:
+def read_drift_with_timeout(topology: Topology, query: DriftQuery) -> DriftObservation:
     """Like `read_drift`, but give up after `BRIEF_TIMEOUT_S` seconds. For an update that runs anyway."""
 
-    def timed_out(_: None) -> Observation:
+    def timed_out(_: None) -> DriftObservation:
         problem = f"not all members responded within {BRIEF_TIMEOUT_S:g} s"
-        return Observation(up_to_date=False, problem=problem, promotion=f"a repair may promote a replica: {problem}")
+        return DriftObservation(
+            up_to_date=False, problem=problem, promotion=f"a repair may promote a replica: {problem}"
+        )
 
     results = fan_out(
         (None,), lambda _: _compare(topology, query), max_parallel=1, timeout_s=BRIEF_TIMEOUT_S, on_timeout=timed_out
@@ -80,7 +82,7 @@ def may_be_transformed(desired: AssignmentInputs, query: DriftQuery) -> bool:
 
 
 @reading_once()
-def _compare(topology: Topology, query: DriftQuery) -> Observation:
+def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
     ref = topology.desired.ref
     try:
         api = kube_client(ref)
@@ -97,7 +99,7 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
     except ValkeyctlError as error:
         # All other outputs keep their last known values.
         outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])
-        return Observation(up_to_date=False, problem=str(error), outputs=outputs)
+        return DriftObservation(up_to_date=False, problem=str(error), outputs=outputs)
     if status is not None and status.incomplete_bootstrap and observation.outputs.get("phase") == Phase.READY:
         outputs = {**observation.outputs, "phase": str(Phase.INITIALIZING)}
         observation = replace(observation, up_to_date=False, outputs=outputs)
@@ -145,7 +147,7 @@ def _is_published(desired: AssignmentInputs, api: Api, *, formed: bool) -> bool:
     return False
 
 
-def _compare_running(topology: Topology, status: InstanceStatus | None, query: DriftQuery) -> Observation:
+def _compare_running(topology: Topology, status: InstanceStatus | None, query: DriftQuery) -> DriftObservation:
     """Compare an instance that is not paused. Pulumi does not notice temporary replicas (ADR 32)."""
     desired = topology.desired
     api = kube_client(desired.ref)
@@ -159,10 +161,10 @@ def _compare_running(topology: Topology, status: InstanceStatus | None, query: D
     return replace(observation, up_to_date=False) if has_surplus else observation
 
 
-def _compare_paused(topology: Topology, api: Api) -> Observation:
+def _compare_paused(topology: Topology, api: Api) -> DriftObservation:
     """Observe a paused instance without connecting to any server. A running Pod counts as drift."""
     ref = topology.desired.ref
     running = running_pods(MemberDiscovery(api, ref.namespace, ref.instance, topology.desired.port))
     health = health_outputs(Phase.DEGRADED if running else Phase.PAUSED, [paused_condition(running)])
     # There is no step to list: the Kubernetes provider scales the StatefulSet to zero, and `Preflight` previews that.
-    return Observation(up_to_date=not running, outputs={**health, **endpoint_outputs(topology.desired)})
+    return DriftObservation(up_to_date=not running, outputs={**health, **endpoint_outputs(topology.desired)})

@@ -47,7 +47,7 @@ from valkeyctl.operations.steps.bootstrap.preview import preview_bootstrap
 from valkeyctl.operations.steps.memory.stall import preview_stall
 from valkeyctl.operations.steps.pods.agents import AgentChecks, check_agents
 from valkeyctl.operations.steps.rollout.temporary_replicas import SINGLE_COPY_RISK, describe_temporary_replicas
-from valkeyctl.operations.steps.updater import MigrationEstimate, Observation
+from valkeyctl.operations.steps.updater import DriftObservation, MigrationEstimate
 from valkeyctl.operations.topology.source.preview import preview_source
 
 #: Inputs whose change may start a bootstrap. `check` then previews it, and otherwise `diff` does.
@@ -143,7 +143,7 @@ def log_stages(plan: UpdatePlan, engine: Engine) -> None:
         engine.info(f"stages: {', '.join(names)}")
 
 
-def log_steps(change: SpecChange, observed: Observation, engine: Engine) -> None:
+def log_steps(change: SpecChange, observed: DriftObservation, engine: Engine) -> None:
     """Log what an update would do to the observed instance, starting with the steps that may lose data."""
     new = change.new
     if observed.problem:
@@ -162,7 +162,7 @@ def log_steps(change: SpecChange, observed: Observation, engine: Engine) -> None
         engine.log_planned(step)
 
 
-def _describe_stages(change: SpecChange, observed: Observation) -> Iterator[str]:
+def _describe_stages(change: SpecChange, observed: DriftObservation) -> Iterator[str]:
     """Yield the lines of each stage in turn. An empty one stands for none."""
     plan = observed.plan
     is_required = change.new.extra_copy is ExtraCopyMode.REQUIRED
@@ -207,7 +207,7 @@ def _describe_migration(change: SpecChange, migration: MigrationEstimate) -> str
     return "" if migration.size is None else describe_misplaced_slots(migration.size)
 
 
-def warn_of_risks(change: SpecChange, observed: Observation, engine: Engine) -> None:
+def warn_of_risks(change: SpecChange, observed: DriftObservation, engine: Engine) -> None:
     """Warn of full syncs that would stall writes, slots that do not fit, and a placement that is not fault tolerant."""
     changes_layout = bool(change.moving)
     if observed.rollout and (stall := preview_stall(change.old)):

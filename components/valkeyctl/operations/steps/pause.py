@@ -25,14 +25,14 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import DiskProblem
-from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.replication.state import ReplicationState
-from valkeyctl.dataplane.view import Role, View, join_truncated
+from valkeyctl.dataplane.view import ClusterView, Role, join_truncated
 from valkeyctl.dataplane.wait import FAST_POLL_S, POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import SERVER_CONTAINER
@@ -219,7 +219,7 @@ def _observe_until_synced(
     return observed or instance.observe()
 
 
-def _safe_to_stop(live: LiveInstance | LiveGroup, view: View | ReplicationView) -> set[Member | None]:
+def _safe_to_stop(live: LiveInstance | LiveGroup, view: ClusterView | ReplicationView) -> set[Member | None]:
     """Return the members that accept no writes: responding replicas, and servers before their startup probe has passed.
 
     A change that keeps the new Pods from electing a primary can therefore be reverted.
@@ -336,13 +336,13 @@ class SyncState:
         lag: The lag in bytes of the primaries and their in-sync replicas, which allows for ongoing writes.
     """
 
-    view: View | ReplicationView
+    view: ClusterView | ReplicationView
     primaries: Mapping[int, Member]
     without_primary: Collection[int]
     lag: Mapping[Member, int]
 
     @classmethod
-    def of_cluster(cls, spec: Spec, view: View) -> SyncState:
+    def of_cluster(cls, spec: ClusterSpec, view: ClusterView) -> SyncState:
         """Return the state of a cluster, in which a shard's primary is its only reachable slot owner. Pure."""
         state = ClusterState(spec, view)
         shards = decide_shards(state)

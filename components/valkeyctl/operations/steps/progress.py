@@ -20,7 +20,7 @@ from valkeyctl.dataplane.operation import Operation, Progress
 from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
 from valkeyctl.dataplane.replication import steps as replication
 from valkeyctl.dataplane.sentinel import steps as sentinel
-from valkeyctl.dataplane.view import Condition, Phase, View
+from valkeyctl.dataplane.view import ClusterView, Condition, Phase
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError, LeaseHeldError
 from valkeyctl.kube.events import EventRecorder
@@ -125,7 +125,7 @@ class PhaseLog:
         self._replaced.update(members)
         self._enter(UpdatePhase.REPLACE_PODS)
 
-    def observe(self, view: View) -> None:
+    def observe(self, view: ClusterView) -> None:
         """Track which nodes join a cluster and which slots change shard. The steps alone show neither."""
         known = union(self._initial_slots.values())
         for member, node in view.nodes.items():

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.cluster.conditions import Report
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.connection.reuse import ReusingDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.dataplane.operation import Operation, Progress
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
@@ -75,7 +75,7 @@ class MigrationEstimate:
 
 
 @dataclass(frozen=True)
-class Observation:
+class DriftObservation:
     """The result of comparing an instance with its desired state.
 
     Attributes:
@@ -130,7 +130,7 @@ class Observation:
 
 
 def data_loss_blocker(plan: Callable[[bool], Plan[Any]]) -> Blocked | None:
-    """Return the blocker that `allowDataLoss` would lift, or None. See `Observation.data_loss`.
+    """Return the blocker that `allowDataLoss` would lift, or None. See `DriftObservation.data_loss`.
 
     `plan` returns the plan for a given value of `allowDataLoss`.
     """
@@ -299,7 +299,7 @@ class Updater(Operation, ABC, Generic[DesiredT, SpecT]):
         self._reporter.record_steps((step,))
 
 
-AnyUpdater = Updater[ClusterInputs, Spec] | Updater[GroupInputs, ReplicationSpec]
+AnyUpdater = Updater[ClusterInputs, ClusterSpec] | Updater[GroupInputs, ReplicationSpec]
 
 
 @dataclass(frozen=True)
@@ -313,7 +313,7 @@ class Topology(ABC):
         return replace(self, desired=overrides.apply_to(self.desired))
 
     @abstractmethod
-    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
+    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> DriftObservation:
         """Query every member once, and compare the result with the desired state. Read-only.
 
         Raises a ValkeyctlError if a Kubernetes request fails.

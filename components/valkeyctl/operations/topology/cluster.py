@@ -33,11 +33,11 @@ from valkeyctl.dataplane.cluster.steps import (
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
-from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, join_names, pluralize
+from valkeyctl.dataplane.model import MAX_SHARDS, ClusterSpec, Endpoint, Member, join_names, pluralize
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
-from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.view import ClusterView, Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -66,9 +66,9 @@ from valkeyctl.operations.steps.progress import Health
 from valkeyctl.operations.steps.rollout.canary import migration_waits_for_code
 from valkeyctl.operations.steps.rollout.execute import ClusterPlanner, ClusterRollout
 from valkeyctl.operations.steps.updater import (
+    DriftObservation,
     DriftQuery,
     MigrationEstimate,
-    Observation,
     Topology,
     UpdateContext,
     Updater,
@@ -127,7 +127,7 @@ class ClusterTopology(Topology):
             **({"layout": describe_layout(health.layout)} if any(health.layout) else {}),
         }
 
-    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
+    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> DriftObservation:
         """Compare the cluster with the desired state, and estimate the slot migration."""
         current = self.with_overrides(SpecOverrides(pods.state.temporary_replicas))
         session = current.connect(kube_client(self.desired.ref), formed=query.formed)
@@ -144,7 +144,7 @@ class ClusterTopology(Topology):
         # A misplaced primary is pending work, but does not make the cluster unhealthy.
         health = report(replace(spec, primaries={}), view)
 
-        return Observation(
+        return DriftObservation(
             up_to_date=isinstance(planned, Done) and update.only_reconciles and not repairs,
             todo=(*_plan_lines(planned, migration), *map(PlanLine, repairs)),
             plan=update,
@@ -157,7 +157,7 @@ class ClusterTopology(Topology):
             tolerance=tolerance_of(session, health, pods.live),
         )
 
-    def _plan_stages(self, session: ClusterSession, view: View, pods: ObservedPods) -> UpdatePlan:
+    def _plan_stages(self, session: ClusterSession, view: ClusterView, pods: ObservedPods) -> UpdatePlan:
         migration = _pending_migration(session, view, pods.after_resize)
         return plan_update(self.desired, replace(pods.state, migration=migration))
 
@@ -181,8 +181,8 @@ class ClusterTopology(Topology):
 
 
 def _plan_first_pass(
-    session: ClusterSession, view: View, pods: ObservedPods, *, is_update: bool
-) -> tuple[Spec, ClusterPlan]:
+    session: ClusterSession, view: ClusterView, pods: ObservedPods, *, is_update: bool
+) -> tuple[ClusterSpec, ClusterPlan]:
     """Return the spec that an update would reconcile to, and its first plan. Raises KubeError."""
     outdated = any(pod.needs_replacement for pod in pods.after_resize.values())
     spec = session.spec
@@ -191,7 +191,9 @@ def _plan_first_pass(
     return spec, plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
 
 
-def _describe_drained_shards(discovery: MemberDiscovery, spec: Spec, view: View, planned: ClusterPlan) -> list[str]:
+def _describe_drained_shards(
+    discovery: MemberDiscovery, spec: ClusterSpec, view: ClusterView, planned: ClusterPlan
+) -> list[str]:
     """Return a line for each workload of a removed shard that still has Pods, once nothing else is planned."""
     if isinstance(planned, Done) and spec.leaving:
         with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
@@ -200,8 +202,10 @@ def _describe_drained_shards(discovery: MemberDiscovery, spec: Spec, view: View,
     return []
 
 
-def describe_forced_steps(spec: Spec, view: View, shown: Collection[object], *, is_loss_shown: bool) -> str:
-    """Return `Observation.promotion`, assuming that no missing member returns. Pure.
+def describe_forced_steps(
+    spec: ClusterSpec, view: ClusterView, shown: Collection[object], *, is_loss_shown: bool
+) -> str:
+    """Return `DriftObservation.promotion`, assuming that no missing member returns. Pure.
 
     It has a line for each repair that promotes a replica or gives up the data of slots, except the steps in `shown`.
     """
@@ -234,7 +238,7 @@ def _plan_lines(planned: ClusterPlan, migration: MigrationEstimate) -> tuple[Pla
     return (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
 
 
-def _pending_migration(session: ClusterSession, view: View, pods: Pods) -> PendingMigration:
+def _pending_migration(session: ClusterSession, view: ClusterView, pods: Pods) -> PendingMigration:
     """Return whether slots must migrate, and whether they need the code, version or memory of new Pods. Read-only."""
     desired = session.desired
     state = ClusterState(session.spec, view)
@@ -260,7 +264,7 @@ def _keeps_memory_limit(session: ClusterSession) -> bool:
 
 
 def _estimate_migration(
-    session: ClusterSession, view: View, endpoints: Mapping[Member, Endpoint], moving: SlotSet | None
+    session: ClusterSession, view: ClusterView, endpoints: Mapping[Member, Endpoint], moving: SlotSet | None
 ) -> MigrationEstimate:
     """Return the size of the pending migration, and whether it fits."""
     state = ClusterState(session.spec, view)
@@ -293,7 +297,7 @@ def _measure_slots(
     return replace(size, unknown=size.unknown | (moving - owned)), migrated
 
 
-class ClusterUpdater(Updater[ClusterInputs, Spec]):
+class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
     """The `Updater` of one update of a cluster."""
 
     def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:
@@ -305,8 +309,8 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
         self._rollout = ClusterRollout(session, topology.rollout_options(context.previous), self._pods, self)
         self._capacity = CapacityCheck(session.dialer, {}, context.engine)
         self._pods_lack_capacity = False
-        self._last_view: View | None = None
-        self._final_view: View | None = None
+        self._last_view: ClusterView | None = None
+        self._final_view: ClusterView | None = None
 
     def prepare(self) -> None:
         """Raise BlockedError if the slots to migrate do not fit. The agents must not receive an impossible spec."""
@@ -347,7 +351,7 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
         self._pods.pause_deployments()
         self._final_view = self._place_primaries(view)
 
-    def run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float = float("inf")) -> View:
+    def run_loop(self, spec: ClusterSpec, decide: ClusterPlanner, timeout_s: float = float("inf")) -> ClusterView:
         """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline."""
         return reconcile_cluster(
             spec,
@@ -359,12 +363,12 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
             planner=lambda spec, view: self._plan_within_capacity(decide, spec, view),
         )
 
-    def _plan_pass(self, spec: Spec, view: View) -> ClusterPlan:
+    def _plan_pass(self, spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         """Plan one pass of the reconcile loop. The loop ends early if a Pod is outdated, which takes a rollout."""
         self._pods.watch(ObservedCluster(spec, view, self._desired.extra_members), members_missing=bool(view.missing))
         return Done() if self._pods.outdated else plan(spec, view)
 
-    def _plan_within_capacity(self, decide: ClusterPlanner, spec: Spec, view: View) -> ClusterPlan:
+    def _plan_within_capacity(self, decide: ClusterPlanner, spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
         """Return the plan of `decide`, and keep the view so that `check_interrupted` can find unreachable members."""
         self._last_view = view
         self._reporter.phases.observe(view)
@@ -374,7 +378,7 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
         # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
         return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned
 
-    def _place_primaries(self, view: View) -> View:
+    def _place_primaries(self, view: ClusterView) -> ClusterView:
         """Switch primaries over to their final members, based on where the Pods run after the rollout.
 
         Repeats up to `_PLACEMENT_ATTEMPTS` times, because a Pod may be rescheduled in the meantime. Any remaining
@@ -432,11 +436,11 @@ class ClusterUpdater(Updater[ClusterInputs, Spec]):
         spec = self.session.spec
         pods = self.watch.read_pods(self.session.spec.members)
         view = getattr(error, "view", None)
-        if not isinstance(view, View):
+        if not isinstance(view, ClusterView):
             view = self._observe()
         return _health(report(spec, view), pods), restart_warning(ObservedCluster(spec, view), rollout_pods(pods))
 
-    def _observe(self) -> View:
+    def _observe(self) -> ClusterView:
         return observe(self.session.spec, self.session.discovery(), self.session.dialer)
 
 

@@ -78,8 +78,8 @@ from valkeyctl.operations.steps.teardown import (
     leave_shared_sentinels,
 )
 from valkeyctl.operations.steps.updater import (
+    DriftObservation,
     DriftQuery,
-    Observation,
     Topology,
     UpdateContext,
     Updater,
@@ -105,7 +105,7 @@ class ReplicationTopology(Topology):
 
     desired: GroupInputs
 
-    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> Observation:
+    def compare(self, status: InstanceStatus | None, query: DriftQuery, pods: ObservedPods) -> DriftObservation:
         """Compare the servers, the Sentinels and the EndpointSlices with the desired state."""
         current = self.with_overrides(SpecOverrides(pods.state.temporary_replicas))
         session = connect_group(current.desired, kube_client(self.desired.ref), status, formed=query.formed)
@@ -123,7 +123,7 @@ class ReplicationTopology(Topology):
             lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
         )
 
-        return Observation(
+        return DriftObservation(
             up_to_date=update.only_reconciles and not (todo or rollout),
             todo=todo,
             plan=update,
@@ -308,7 +308,7 @@ def observe_group(
 
 
 def describe_promotion(spec: ReplicationSpec, view: ReplicationView, *, is_shown: bool) -> str:
-    """Return `Observation.promotion`, assuming that no missing member returns. `is_shown`: `todo` has it. Pure."""
+    """Return `DriftObservation.promotion`, assuming that no missing member returns. `is_shown`: `todo` has it. Pure."""
     spec = replace(spec, member_timeout_s=0)
     choice = decide_primary(ReplicationState(spec, view))
     if not spec.formed or choice.candidate is None or choice.waits or choice.problem:

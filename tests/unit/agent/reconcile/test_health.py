@@ -20,7 +20,7 @@ from valkeyctl.agent.reconcile.health import (
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member, member_of_host
-from valkeyctl.dataplane.view import ReplicaLink, Role, View
+from valkeyctl.dataplane.view import ClusterView, ReplicaLink, Role
 
 UP = ReplicaLink(up=True, syncing=False, was_up=True)
 DOWN = replace(UP, up=False)
@@ -30,7 +30,7 @@ def member_of(host: str) -> Member | None:
     return member_of_host("t", host) if host.partition(".")[2] == "headless.test.svc" else None
 
 
-def problems(view: View, at: Member, *, with_spec: bool = True) -> list[str]:
+def problems(view: ClusterView, at: Member, *, with_spec: bool = True) -> list[str]:
     return list(cluster_problems(view.nodes[at], member_of, SPEC.members if with_spec else ()))
 
 
@@ -41,11 +41,11 @@ def test_healthy_cluster_has_no_problems_in_any_view() -> None:
         assert problems(view, member, with_spec=False) == []
 
 
-def with_peer(view: View, about: Member, at: Member, **fields: object) -> View:
+def with_peer(view: ClusterView, about: Member, at: Member, **fields: object) -> ClusterView:
     return change_peers(view, view.nodes[about].node_id, [at], lambda p: replace(p, **fields))  # type: ignore[arg-type]
 
 
-def without_peer(view: View, about: Member, at: Member) -> View:
+def without_peer(view: ClusterView, about: Member, at: Member) -> ClusterView:
     return change_peers(view, view.nodes[about].node_id, [at], lambda _: None)
 
 

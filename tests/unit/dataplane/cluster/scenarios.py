@@ -9,11 +9,11 @@ from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import Action
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 
 MAX_PASSES = 60
-FOUR = Spec("t", 4, 0, planned_layout(4, None), formed=True)
+FOUR = ClusterSpec("t", 4, 0, planned_layout(4, None), formed=True)
 
 
 @st.composite
@@ -54,7 +54,7 @@ def finish(world: World) -> Done | Blocked:
     raise AssertionError(f"not converged after {MAX_PASSES} passes: {plan(world.spec, world.view())}")
 
 
-def formed(spec: Spec, *, writes: int = 2, atomic: bool = True) -> World:
+def formed(spec: ClusterSpec, *, writes: int = 2, atomic: bool = True) -> World:
     """Return a converged model with keys in every shard. `atomic` selects Valkey 9.1 instead of 8.1."""
     world = World(spec, "9.1.2" if atomic else "8.1.8")
     assert finish(world) == Done()
@@ -64,12 +64,12 @@ def formed(spec: Spec, *, writes: int = 2, atomic: bool = True) -> World:
     return world
 
 
-def target(shards: int, replicas: int, before: Layout, **fields: object) -> Spec:
+def target(shards: int, replicas: int, before: Layout, **fields: object) -> ClusterSpec:
     """Return the spec that `pulumi up` would derive from the layout `before`."""
-    return Spec("t", shards, replicas, planned_layout(shards, before), formed=True, **fields)  # type: ignore[arg-type]
+    return ClusterSpec("t", shards, replicas, planned_layout(shards, before), formed=True, **fields)  # type: ignore[arg-type]
 
 
-def drained(spec: Spec = FOUR) -> World:
+def drained(spec: ClusterSpec = FOUR) -> World:
     """Return a scale-in in which the leaving shard is drained but has not left yet."""
     world = formed(spec)
     world.change_spec(target(spec.shards - 1, spec.replicas, spec.layout))

@@ -20,18 +20,20 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import Memory, parse_memory
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 MB = 1_000_000
 LIMIT = 100 * MB
-FOUR = Spec("t", 4, 0, planned_layout(4), formed=True)
+FOUR = ClusterSpec("t", 4, 0, planned_layout(4), formed=True)
 THREE = replace(FOUR, shards=3, layout=planned_layout(3, FOUR.layout), leaving=(Member(3, 0),))
 EVENLY = dict.fromkeys(range(16384), 1)
 
 
-def view_with_usage(usage: float, policy: str = "noeviction", *, limit: int = LIMIT, expiring: float = 0.0) -> View:
+def view_with_usage(
+    usage: float, policy: str = "noeviction", *, limit: int = LIMIT, expiring: float = 0.0
+) -> ClusterView:
     """Return a view of four shards that each use the fraction `usage` of 100 MB, with one key per slot."""
     observed = formed(FOUR).view()
     for member in FOUR.members:
@@ -42,12 +44,15 @@ def view_with_usage(usage: float, policy: str = "noeviction", *, limit: int = LI
 
 
 def overfull(
-    spec: Spec, observed: View, keys: Mapping[int, int] = EVENLY, settings: Mapping[str, str] | None = None
+    spec: ClusterSpec,
+    observed: ClusterView,
+    keys: Mapping[int, int] = EVENLY,
+    settings: Mapping[str, str] | None = None,
 ) -> tuple[OverfullShard, ...]:
     return overfull_shards(ClusterState(spec, observed), keys, dict.fromkeys(range(spec.shards), settings or {}))
 
 
-def explicit(layout: Layout) -> Spec:
+def explicit(layout: Layout) -> ClusterSpec:
     return replace(FOUR, layout=layout, explicit=True)
 
 
@@ -73,7 +78,9 @@ def test_scale_in_is_blocked_when_data_does_not_fit() -> None:
     ],
     ids=["fits", "no limit", "maxmemory raised", "maxmemory removed", "usage unknown"],
 )
-def test_no_shard_is_overfull_when_data_fits_or_usage_is_unknown(observed: View, settings: Mapping[str, str]) -> None:
+def test_no_shard_is_overfull_when_data_fits_or_usage_is_unknown(
+    observed: ClusterView, settings: Mapping[str, str]
+) -> None:
     assert overfull(THREE, observed, settings=settings) == ()
 
 
@@ -153,7 +160,8 @@ def test_new_shard_is_checked_against_spec_settings() -> None:
         FOUR, shards=5, layout=(*(SlotSet.span(n, n) for n in range(4)), SlotSet.span(4, 16383)), explicit=True
     )
     observed = absent(
-        View({**view_with_usage(0.8).outcomes, Member(4, 0): view_with_usage(0.8).outcomes[Member(0, 0)]}), Member(4, 0)
+        ClusterView({**view_with_usage(0.8).outcomes, Member(4, 0): view_with_usage(0.8).outcomes[Member(0, 0)]}),
+        Member(4, 0),
     )
     assert overfull(five, observed) == ()
     (one,) = overfull(five, observed, settings={"maxmemory": str(LIMIT), "maxmemory-policy": "noeviction"})

@@ -23,7 +23,7 @@ from valkeyctl.dataplane.cluster.steps import Action, ClusterSwitchover, Migrate
 from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.info import StillLoadingError
-from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile import progress
 from valkeyctl.dataplane.reconcile.plan import Steps
@@ -31,9 +31,9 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication import apply as group_apply
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.view import Unreachable, UnreachableReason, View
+from valkeyctl.dataplane.view import ClusterView, Unreachable, UnreachableReason
 
-THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
+THREE = ClusterSpec("t", 3, 1, planned_layout(3), formed=True)
 S00, S10, S11 = Member(0, 0), Member(1, 0), Member(1, 1)
 STALL_TIMEOUT_S = 600.0
 
@@ -47,18 +47,18 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 @pytest.fixture(scope="module")
-def view() -> View:
+def view() -> ClusterView:
     return formed(THREE).view()
 
 
-def started(view: View) -> Deadline:
+def started(view: ClusterView) -> Deadline:
     """Return a deadline that has observed `view`."""
     deadline = Deadline.after(STALL_TIMEOUT_S)
     deadline.observe_cluster(THREE, view)
     return deadline
 
 
-def extends(deadline: Deadline, clock: Clock, view: View, spec: Spec = THREE) -> bool:
+def extends(deadline: Deadline, clock: Clock, view: ClusterView, spec: ClusterSpec = THREE) -> bool:
     """Return whether observing `view` 100 s later extends the deadline."""
     clock.now += 100
     before = deadline.at
@@ -67,7 +67,7 @@ def extends(deadline: Deadline, clock: Clock, view: View, spec: Spec = THREE) ->
     return deadline.at != before
 
 
-def test_migrated_slots_extend_deadline(clock: Clock, view: View) -> None:
+def test_migrated_slots_extend_deadline(clock: Clock, view: ClusterView) -> None:
     deadline = started(view)
     assert not extends(deadline, clock, view)
     slots = view.nodes[S00].slots
@@ -78,31 +78,31 @@ def test_migrated_slots_extend_deadline(clock: Clock, view: View) -> None:
     assert not extends(deadline, clock, moved)
 
 
-def test_keys_migrated_from_open_slot_extend_deadline(clock: Clock, view: View) -> None:
+def test_keys_migrated_from_open_slot_extend_deadline(clock: Clock, view: ClusterView) -> None:
     deadline = started(view)
 
-    def holding(keys: int) -> View:
+    def holding(keys: int) -> ClusterView:
         return change(view, S00, migrating={7: "x"}, open_slot_keys={7: keys})
 
     extended = [extends(deadline, clock, holding(keys)) for keys in (900, 900, 800, 850, 800, 0)]
     assert extended == [True, False, True, False, False, True]
 
 
-def test_outage_and_failover_do_not_extend_deadline(clock: Clock, view: View) -> None:
+def test_outage_and_failover_do_not_extend_deadline(clock: Clock, view: ClusterView) -> None:
     deadline = started(view)
     taken_over = change(change(view, S10, slots=EMPTY), S11, slots=view.nodes[S10].slots)
     for observed in (view, absent(view, S10, S11), view, taken_over, view):
         assert not extends(deadline, clock, observed)
 
 
-def test_planned_switchover_extends_deadline_once(clock: Clock, view: View) -> None:
+def test_planned_switchover_extends_deadline_once(clock: Clock, view: ClusterView) -> None:
     deadline, spec = started(view), replace(THREE, primaries={1: 1})
     switched = change(change(view, S10, slots=EMPTY), S11, slots=view.nodes[S10].slots)
     observations = (view, switched, view, switched)
     assert [extends(deadline, clock, observed, spec) for observed in observations] == [False, True, False, False]
 
 
-def test_each_new_member_extends_deadline_as_it_starts_and_joins(clock: Clock, view: View) -> None:
+def test_each_new_member_extends_deadline_as_it_starts_and_joins(clock: Clock, view: ClusterView) -> None:
     deadline = started(absent(view, S10, S11))
     isolated = change(view, S11, peers={}, link=None)
     stages = (absent(view, S11), isolated, change(view, S11, link=None), view)
@@ -112,7 +112,7 @@ def test_each_new_member_extends_deadline_as_it_starts_and_joins(clock: Clock, v
     assert not any(extends(deadline, clock, stage) for stage in (absent(view, S11), *stages)), "a crash loop"
 
 
-def test_new_pod_counts_again_only_after_first_replacement(clock: Clock, view: View) -> None:
+def test_new_pod_counts_again_only_after_first_replacement(clock: Clock, view: ClusterView) -> None:
     deadline = started(view)
     deadline.record_replaced([S11])
     terminating = change(view, S11, endpoint=replace(view.nodes[S11].endpoint, terminating=True))
@@ -125,19 +125,19 @@ def test_new_pod_counts_again_only_after_first_replacement(clock: Clock, view: V
     assert deadline.at == before
 
 
-def syncing(view: View, received_bytes: int) -> View:
+def syncing(view: ClusterView, received_bytes: int) -> ClusterView:
     info = {"master_link_status": "down", "master_sync_in_progress": "1", "master_sync_read_bytes": str(received_bytes)}
     return change(view, S11, link=ServerInfo({"role": "slave", **info}).link)
 
 
-def loading(view: View, loaded_bytes: int) -> View:
+def loading(view: ClusterView, loaded_bytes: int) -> ClusterView:
     outcome = Unreachable(view.nodes[S11].endpoint, UnreachableReason.LOADING, "", loaded_bytes=loaded_bytes)
-    return View({**view.outcomes, S11: outcome})
+    return ClusterView({**view.outcomes, S11: outcome})
 
 
 @pytest.mark.parametrize("transferring", [syncing, loading])
 def test_data_transfer_extends_deadline_for_three_attempts(
-    clock: Clock, view: View, transferring: Callable[[View, int], View]
+    clock: Clock, view: ClusterView, transferring: Callable[[ClusterView, int], ClusterView]
 ) -> None:
     deadline = started(view)
 
@@ -151,7 +151,7 @@ def test_data_transfer_extends_deadline_for_three_attempts(
     assert attempt(5, 10) == [True, True]
 
 
-def test_loading_a_full_sync_extends_deadline_after_loading_a_larger_aof(clock: Clock, view: View) -> None:
+def test_loading_a_full_sync_extends_deadline_after_loading_a_larger_aof(clock: Clock, view: ClusterView) -> None:
     deadline = started(absent(view, S11))
     stages = (loading(view, 100), syncing(view, 40), loading(view, 10), loading(view, 20))
     assert [extends(deadline, clock, stage) for stage in stages] == [True] * 4
@@ -233,7 +233,9 @@ def test_slow_migration_completes_and_stalled_one_times_out(clock: Clock, monkey
     assert STALL_TIMEOUT_S <= clock.now - started_at <= STALL_TIMEOUT_S + 200
 
 
-def test_retry_delay_counts_from_end_of_slow_step(clock: Clock, view: View, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retry_delay_counts_from_end_of_slow_step(
+    clock: Clock, view: ClusterView, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The election retries in `apply_all` restart the server's timeout, so the delay must count from their end."""
     step, apply_s = ClusterSwitchover(S11, S10), 2.0
     started_at: list[float] = []

@@ -27,9 +27,9 @@ from valkeyctl.dataplane.cluster.steps import (
     Forget,
     LeaveForeignCluster,
 )
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.view import Job, JobState, Role, View
+from valkeyctl.dataplane.view import ClusterView, Job, JobState, Role
 
 EMPTY_PEER = views.foreign_peer(2, slots=SlotSet())
 FOREIGN = [
@@ -153,30 +153,30 @@ def test_disconnected_owner_without_hostname_is_not_treated_as_foreign() -> None
 
 
 def test_slot_owner_missing_from_spec_blocks() -> None:
-    world = formed(Spec("t", 4, 0, planned_layout(4)))
-    fewer = Spec("t", 3, 0, planned_layout(3))
+    world = formed(ClusterSpec("t", 4, 0, planned_layout(4)))
+    fewer = ClusterSpec("t", 3, 0, planned_layout(3))
     view = world.view()
-    view = views.View({m: o for m, o in view.outcomes.items() if m.shard < 3})
+    view = views.ClusterView({m: o for m, o in view.outcomes.items() if m.shard < 3})
     result = views.blocked(fewer, view)
     assert "t-s3-0" in result.reason
     assert "not in the spec" in result.reason
 
 
-def restored_views(before: World, fewer: Spec, lost: Member) -> tuple[View, View]:
+def restored_views(before: World, fewer: ClusterSpec, lost: Member) -> tuple[ClusterView, ClusterView]:
     """Return the views of an instance restored from volumes without `lost`: before and after it is marked failed."""
     view = before.view()
-    restored = View({m: o for m, o in view.outcomes.items() if m in fewer.members})
+    restored = ClusterView({m: o for m, o in view.outcomes.items() if m in fewer.members})
     gone = view.nodes[lost].node_id
 
-    def observed(**fields: bool) -> View:
+    def observed(**fields: bool) -> ClusterView:
         return views.change_peers(restored, gone, restored.nodes, lambda peer: replace(peer, linked=False, **fields))
 
     return observed(), observed(failed=True)
 
 
 def test_slots_of_shard_omitted_after_restore_are_not_reassigned() -> None:
-    fewer = Spec("t", 3, 0, planned_layout(3), formed=True)
-    disconnected, failed = restored_views(formed(Spec("t", 4, 0, planned_layout(4))), fewer, Member(3, 0))
+    fewer = ClusterSpec("t", 3, 0, planned_layout(3), formed=True)
+    disconnected, failed = restored_views(formed(ClusterSpec("t", 4, 0, planned_layout(4))), fewer, Member(3, 0))
     assert "is marked as failed; to restore it, set `shards: 4`" in views.waits(fewer, disconnected)
     result = views.blocked(fewer, failed)
     assert "slots 12288-16383 have no owner" in result.reason
@@ -187,7 +187,7 @@ def test_replica_replaces_primary_omitted_after_restore() -> None:
     world = formed()
     world.apply(ClusterSwitchover(S21, S20))
     world.settle()
-    fewer = Spec("t", 3, 0, planned_layout(3), formed=True)
+    fewer = ClusterSpec("t", 3, 0, planned_layout(3), formed=True)
     disconnected, failed = restored_views(world, fewer, S21)
     assert "is marked as failed; to restore it, set `replicas: 1`" in views.waits(fewer, disconnected)
     assert "s2-0 takes over from t-s2-1" in views.waits(fewer, failed)

@@ -7,10 +7,10 @@ import pytest
 from tests.unit.dataplane.cluster.scenarios import finish, formed
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done
 
-THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
+THREE = ClusterSpec("t", 3, 1, planned_layout(3), formed=True)
 
 
 def lost_and_forgotten(writes: int, shard: int = 2, *, persistent: bool = True) -> World:

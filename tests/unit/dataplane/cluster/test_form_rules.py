@@ -17,7 +17,7 @@ from tests.unit.dataplane.cluster.views import (
 )
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import Announce, AssignSlots, Meet, SetEpoch
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 
 
 def test_epochs_and_slots_are_assigned_before_meet() -> None:
@@ -61,7 +61,7 @@ def test_member_with_new_address_meets_all_peers_again() -> None:
 
 def test_all_pairs_meet_in_large_cluster_after_address_change() -> None:
     """Gossip spreads new nodes quickly, but a known node's new address is accepted only after the node timeout."""
-    spec = Spec("t", 17, 1, planned_layout(17))
+    spec = ClusterSpec("t", 17, 1, planned_layout(17))
     world = formed(spec, keys=False)
     for member in spec.members:
         world.at(member).address = f"10.9.0.{spec.members.index(member)}"

@@ -16,15 +16,15 @@ from tests.unit.dataplane.cluster.views import (
 )
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import Action, Announce, MigrateKeys, MigrateSlots
-from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import Peer, View
+from valkeyctl.dataplane.model import ClusterSpec, Member
+from valkeyctl.dataplane.view import ClusterView, Peer
 
-THREE = Spec("t", 3, 0, planned_layout(3), formed=True)
+THREE = ClusterSpec("t", 3, 0, planned_layout(3), formed=True)
 SOURCE, OTHER, TARGET = Member(0, 0), Member(1, 0), Member(3, 0)
 Move = MigrateSlots | MigrateKeys
 
 
-def ready(*, atomic: bool) -> tuple[Spec, View]:
+def ready(*, atomic: bool) -> tuple[ClusterSpec, ClusterView]:
     """Return a scale-out in which the new member is ready to receive slots from all other shards."""
     world = formed(THREE, atomic=atomic)
     world.change_spec(target(4, 0, THREE.layout))

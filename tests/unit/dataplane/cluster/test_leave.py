@@ -27,11 +27,11 @@ from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, SERVICE
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, planned_layout
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S
 from valkeyctl.dataplane.cluster.steps import Detach, Forget, Leave, MigrateSlots
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.view import Role, Unreachable, UnreachableReason, View
+from valkeyctl.dataplane.view import ClusterView, Role, Unreachable, UnreachableReason
 
-THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
+THREE = ClusterSpec("t", 3, 1, planned_layout(3), formed=True)
 DEAD_REPLICA = Member(2, 1)
 
 
@@ -56,7 +56,7 @@ def test_dead_member_is_forgotten_after_its_shard_is_drained() -> None:
 
 def test_member_with_open_slots_is_not_forgotten() -> None:
     """After an interrupted and reverted scale-out, the unreachable target may hold the only copy of some keys."""
-    three = Spec("t", 3, 0, planned_layout(3), formed=True)
+    three = ClusterSpec("t", 3, 0, planned_layout(3), formed=True)
     world = formed(three, atomic=False)
     world.change_spec(target(4, 0, three.layout))
     world.phases = lambda: 3
@@ -96,7 +96,7 @@ def test_member_reachable_only_by_peers_is_awaited_until_timeout(reason: Unreach
     alive = replace(one, peers={**one.peers, former.node_id: world._peer(former)})
     for for_s, awaited in ((0.0, True), (MISSING_MEMBER_TIMEOUT_S, False)):
         outcome = Unreachable(endpoint(DEAD_REPLICA, former.address), reason, "timed out", for_s=for_s)
-        next_plan = plan(world.spec, View({**view.outcomes, Member(0, 0): alive, DEAD_REPLICA: outcome}))
+        next_plan = plan(world.spec, ClusterView({**view.outcomes, Member(0, 0): alive, DEAD_REPLICA: outcome}))
         assert isinstance(next_plan, Steps) is awaited
         assert not (isinstance(next_plan, Steps) and next_plan.actions)
 
@@ -116,7 +116,7 @@ def test_old_id_of_departed_member_is_forgotten_without_hostname(fields: dict[st
 def test_member_does_not_leave_during_handshake(initiator: str) -> None:
     """After an interrupted and reverted scale-out, a pending `CLUSTER MEET` would add the node again."""
     world = formed(THREE)
-    world.change_spec(Spec("t", 4, 0, planned_layout(4)))
+    world.change_spec(ClusterSpec("t", 4, 0, planned_layout(4)))
     world.change_spec(replace(THREE, leaving=()))
     leaving, remaining = Member(3, 0), Member(0, 0)
     view = world.view()
@@ -144,7 +144,7 @@ def test_drained_shard_leaves_when_no_client_can_reach_it_or_the_wait_times_out(
     tracker = ClientTracker(world.spec.leaving, CLIENT_DRAIN_TIMEOUT_S, lambda: now)
 
     def leaving(redirects: int, *ready: Member) -> set[Member]:
-        view = View(tracker.mark(change(world.view(), addressed, redirects=redirects).outcomes, ready))
+        view = ClusterView(tracker.mark(change(world.view(), addressed, redirects=redirects).outcomes, ready))
         return {step.member for step in actions_of(Leave, world.spec, view)}
 
     shard = set(THREE.shard_members(2))
@@ -166,5 +166,5 @@ def test_wait_for_clients_starts_when_the_last_slot_has_migrated() -> None:
     tracker = ClientTracker(THREE.shard_members(2), CLIENT_DRAIN_TIMEOUT_S, lambda: now)
     now = 10 * CLIENT_DRAIN_TIMEOUT_S
     tracker.mark(view.outcomes, ())
-    marked = View(tracker.mark(change(view, Member(2, 0), slots=EMPTY, redirects=1).outcomes, ()))
+    marked = ClusterView(tracker.mark(change(view, Member(2, 0), slots=EMPTY, redirects=1).outcomes, ()))
     assert marked.nodes[Member(2, 0)].awaits_clients

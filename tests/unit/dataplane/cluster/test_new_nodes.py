@@ -10,7 +10,7 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 PING_CYCLE_S = ping_cycle_s(SPEC)
 
@@ -22,7 +22,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return now
 
 
-def recently_unknown(view: View) -> set[Member]:
+def recently_unknown(view: ClusterView) -> set[Member]:
     return {member for member, node in view.nodes.items() if node.recently_unknown}
 
 
@@ -31,16 +31,16 @@ def test_forgotten_node_must_stay_known_for_one_ping_cycle(clock: list[float], m
     healthy = formed().view()
     forgotten = change_peers(healthy, healthy.nodes[member].node_id, [S10], lambda _peer: None)
     tracker = NewNodeTracker(PING_CYCLE_S)
-    assert recently_unknown(View(tracker.mark(forgotten.outcomes))) == {member}
+    assert recently_unknown(ClusterView(tracker.mark(forgotten.outcomes))) == {member}
     clock[0] += PING_CYCLE_S - 0.1
-    known_again = View(tracker.mark(healthy.outcomes))
+    known_again = ClusterView(tracker.mark(healthy.outcomes))
     assert recently_unknown(known_again) == {member}
     assert isinstance(plan(SPEC, known_again), Steps)
-    assert recently_unknown(View(tracker.mark(forgotten.outcomes))) == {member}
+    assert recently_unknown(ClusterView(tracker.mark(forgotten.outcomes))) == {member}
     clock[0] += PING_CYCLE_S - 0.1
-    assert recently_unknown(View(tracker.mark(healthy.outcomes))) == {member}
+    assert recently_unknown(ClusterView(tracker.mark(healthy.outcomes))) == {member}
     clock[0] += 0.2
-    assert plan(SPEC, View(tracker.mark(healthy.outcomes))) == Done()
+    assert plan(SPEC, ClusterView(tracker.mark(healthy.outcomes))) == Done()
 
 
 def test_joining_node_does_not_mark_its_peers_as_unknown() -> None:
@@ -49,4 +49,4 @@ def test_joining_node_does_not_mark_its_peers_as_unknown() -> None:
     tracker = NewNodeTracker(PING_CYCLE_S)
     tracker.mark(change(healthy, S01, peers={}).outcomes)
     some = dict(list(healthy.nodes[S01].peers.items())[:2])
-    assert not recently_unknown(View(tracker.mark(change(healthy, S01, peers=some).outcomes)))
+    assert not recently_unknown(ClusterView(tracker.mark(change(healthy, S01, peers=some).outcomes)))

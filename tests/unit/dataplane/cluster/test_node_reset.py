@@ -21,11 +21,11 @@ from valkeyctl.dataplane.cluster.steps import (
     MigrateSlots,
     ResetNode,
 )
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done
-from valkeyctl.dataplane.view import Job, JobState, View
+from valkeyctl.dataplane.view import ClusterView, Job, JobState
 
-THREE = Spec("t", 3, 0, planned_layout(3), formed=True)
+THREE = ClusterSpec("t", 3, 0, planned_layout(3), formed=True)
 LEAVING = Member(3, 0)
 
 
@@ -91,7 +91,7 @@ def test_node_banned_while_joining_is_reset() -> None:
 
 @pytest.mark.parametrize("replicas", [0, 1])
 def test_new_node_is_reset_only_by_a_later_run(replicas: int) -> None:
-    three = Spec("t", 3, replicas, planned_layout(3), formed=True)
+    three = ClusterSpec("t", 3, replicas, planned_layout(3), formed=True)
     four = target(4, replicas, three.layout)
     world = formed(three)
     world.change_spec(four)
@@ -141,7 +141,7 @@ def test_slots_migrated_during_observation_are_not_reassigned() -> None:
     world.settle()
     late = world.view()
     receiver = moves[0].to
-    inconsistent = View({**late.outcomes, receiver: replace(early.nodes[receiver])})
+    inconsistent = ClusterView({**late.outcomes, receiver: replace(early.nodes[receiver])})
     assert described(world.spec, inconsistent)
     assert not actions_of(AssignSlots | DropSlots, world.spec, inconsistent)
 
@@ -165,7 +165,7 @@ def test_old_completed_jobs_do_not_prevent_slot_assignment() -> None:
 def test_shard_briefly_empty_during_slot_swap_is_not_reset() -> None:
     """It owned slots in this run, so it is not banned. A reset would return CLUSTERDOWN to its clients."""
     first, second, third = planned_layout(3, None)
-    three = Spec("t", 3, 0, (first, second, third), formed=True)
+    three = ClusterSpec("t", 3, 0, (first, second, third), formed=True)
     world = formed(three)
     world.new_run()
     before = {member: world.at(member).node_id for member in three.members}

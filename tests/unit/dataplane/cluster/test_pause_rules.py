@@ -23,13 +23,13 @@ from tests.unit.dataplane.cluster.views import (
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.info import aof_problem, disk_problem, persistence_problem
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.view import Peer, View
+from valkeyctl.dataplane.view import ClusterView, Peer
 from valkeyctl.operations.steps.pause import SyncState
 
 ALL = frozenset(SPEC.members)
 
 
-def waits(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> tuple[str, ...]:
+def waits(view: ClusterView, members: frozenset[Member] = ALL, *, exactly: bool = False) -> tuple[str, ...]:
     return tuple(SyncState.of_cluster(SPEC, view).pending(members, exactly=exactly))
 
 

@@ -19,7 +19,7 @@ from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.view import Phase, Role
 
@@ -27,11 +27,11 @@ MAJORITY_LOST = "primaries are permanently gone"
 
 
 @st.composite
-def specs(draw: st.DrawFn) -> Spec:
+def specs(draw: st.DrawFn) -> ClusterSpec:
     shards, replicas = draw(st.integers(1, 4)), draw(st.integers(0, 2))
     if draw(st.booleans()):
-        return Spec("t", shards, replicas, draw(layouts(shards)), explicit=True)
-    return Spec("t", shards, replicas, planned_layout(shards))
+        return ClusterSpec("t", shards, replicas, draw(layouts(shards)), explicit=True)
+    return ClusterSpec("t", shards, replicas, planned_layout(shards))
 
 
 def take_over(world: World) -> None:
@@ -128,7 +128,7 @@ def test_planner_converges_when_plans_are_partly_applied(data: st.DataObject) ->
 def test_lost_slots_are_not_reassigned_without_consent(data: st.DataObject) -> None:
     """Slots whose copies are all gone stay unowned, and the other shards keep their keys."""
     spec = data.draw(specs())
-    world = World(Spec("t", spec.shards, spec.replicas, spec.layout, explicit=spec.explicit, formed=True))
+    world = World(ClusterSpec("t", spec.shards, spec.replicas, spec.layout, explicit=spec.explicit, formed=True))
     finish(world)
     for member in spec.members:
         world.write(member)
@@ -146,7 +146,7 @@ def test_lost_slots_are_not_reassigned_without_consent(data: st.DataObject) -> N
     assert f"shard {shard}" in result.reason
     assert not world.layout()[shard]
     world.check()
-    world.spec = Spec(
+    world.spec = ClusterSpec(
         "t", spec.shards, spec.replicas, spec.layout, explicit=spec.explicit, formed=True, accept_data_loss=True
     )
     assert finish(world) == Done()
@@ -157,7 +157,9 @@ def test_lost_slots_are_not_reassigned_without_consent(data: st.DataObject) -> N
 @given(data=st.data())
 def test_all_copies_are_kept_when_majority_is_permanently_lost(data: st.DataObject) -> None:
     shards = data.draw(st.integers(2, 4))
-    spec = Spec("t", shards, data.draw(st.integers(1, 2)), planned_layout(shards), formed=data.draw(st.booleans()))
+    spec = ClusterSpec(
+        "t", shards, data.draw(st.integers(1, 2)), planned_layout(shards), formed=data.draw(st.booleans())
+    )
     world = World(spec)
     finish(world)
     for member in spec.members:
@@ -181,7 +183,7 @@ def test_all_copies_are_kept_when_majority_is_permanently_lost(data: st.DataObje
 def test_takeover_recovers_from_lost_majority_without_data_loss(data: st.DataObject) -> None:
     """The Pods of the lost primaries may stay absent or return empty."""
     shards = data.draw(st.integers(1, 4))
-    world = World(Spec("t", shards, data.draw(st.integers(1, 2)), planned_layout(shards), formed=True))
+    world = World(ClusterSpec("t", shards, data.draw(st.integers(1, 2)), planned_layout(shards), formed=True))
     finish(world)
     world.spec = replace(world.spec, takeover_after_s=30.0)
     for member in world.spec.members:
@@ -212,7 +214,7 @@ def test_takeover_recovers_from_lost_majority_without_data_loss(data: st.DataObj
 
 @pytest.mark.parametrize(("shards", "replicas"), [(1, 0), (3, 1), (6, 2), (8, 1)])
 def test_new_cluster_forms_within_four_passes(shards: int, replicas: int) -> None:
-    world = World(Spec("t", shards, replicas, planned_layout(shards)))
+    world = World(ClusterSpec("t", shards, replicas, planned_layout(shards)))
     passes = 0
     while isinstance(next_plan := plan(world.spec, world.view()), Steps):
         advance(world, next_plan)

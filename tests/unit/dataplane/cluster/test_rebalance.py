@@ -22,7 +22,7 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots import migration_order
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout, slots_moved, union
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
-from valkeyctl.dataplane.model import Member, Migration, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member, Migration
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import Job, JobState, Phase, Role
 
@@ -68,25 +68,25 @@ def assert_converged(world: World) -> None:
 
 
 @st.composite
-def scalings(draw: st.DrawFn) -> tuple[World, Spec]:
+def scalings(draw: st.DrawFn) -> tuple[World, ClusterSpec]:
     """Generate a cluster and a spec with a different shard count or layout."""
     shards, replicas = draw(st.integers(1, 5)), draw(st.integers(0, 1))
     before = draw(layouts(shards))
     explicit = draw(st.booleans())
     atomic = draw(st.booleans())
-    world = formed(Spec("t", shards, replicas, before, explicit=True, formed=True), atomic=atomic)
+    world = formed(ClusterSpec("t", shards, replicas, before, explicit=True, formed=True), atomic=atomic)
     method = draw(st.sampled_from(["auto", "keys"]))
     migration = Migration(max_parallel=draw(st.integers(1, 4)), method=method)  # type: ignore[arg-type]
     others = draw(st.integers(1, 5))
     if explicit:
         layout = draw(layouts(others))
-        return world, Spec("t", others, replicas, layout, explicit=True, formed=True, migration=migration)
+        return world, ClusterSpec("t", others, replicas, layout, explicit=True, formed=True, migration=migration)
     return world, target(others, replicas, before, migration=migration)
 
 
 @EXAMPLES
 @given(scaling=scalings())
-def test_fewest_slots_are_migrated_once_each(scaling: tuple[World, Spec]) -> None:
+def test_fewest_slots_are_migrated_once_each(scaling: tuple[World, ClusterSpec]) -> None:
     world, spec = scaling
     before = tuple(world.layout().values())
     world.change_spec(spec)
@@ -100,7 +100,7 @@ def test_fewest_slots_are_migrated_once_each(scaling: tuple[World, Spec]) -> Non
 
 @EXAMPLES
 @given(data=st.data(), scaling=scalings())
-def test_rebalance_converges_after_any_interruption(data: st.DataObject, scaling: tuple[World, Spec]) -> None:
+def test_rebalance_converges_after_any_interruption(data: st.DataObject, scaling: tuple[World, ClusterSpec]) -> None:
     """Mix partial plans, failed migrations, writes, manual `CLUSTER FORGET`, new runs and spec reverts."""
     world, spec = scaling
     former = world.spec
@@ -135,7 +135,9 @@ def test_rebalance_converges_after_any_interruption(data: st.DataObject, scaling
 
 @EXAMPLES
 @given(data=st.data(), scaling=scalings())
-def test_agent_resolves_open_slots_and_starts_no_migration(data: st.DataObject, scaling: tuple[World, Spec]) -> None:
+def test_agent_resolves_open_slots_and_starts_no_migration(
+    data: st.DataObject, scaling: tuple[World, ClusterSpec]
+) -> None:
     """With `allow_migration=False`, every open slot is closed or completed, and no other slot changes owner."""
     world, spec = scaling
     world.phases = lambda: data.draw(st.integers(0, PHASES))
@@ -196,8 +198,8 @@ def test_agent_leaves_slots_open_when_target_is_not_in_spec(*, lost: bool) -> No
 def test_slot_swap_keeps_shard_sizes_bounded(*, atomic: bool) -> None:
     """A shard that held both shards' slots could run out of memory."""
     before = planned_layout(3)
-    world = formed(Spec("t", 3, 0, before, explicit=True, formed=True), atomic=atomic)
-    world.change_spec(Spec("t", 3, 0, (before[1], before[0], before[2]), explicit=True, formed=True))
+    world = formed(ClusterSpec("t", 3, 0, before, explicit=True, formed=True), atomic=atomic)
+    world.change_spec(ClusterSpec("t", 3, 0, (before[1], before[0], before[2]), explicit=True, formed=True))
     peak = max(len(slots) for _ in passes(world) for slots in world.layout().values())
     assert_converged(world)
     assert peak <= len(before[0]) * 1.2

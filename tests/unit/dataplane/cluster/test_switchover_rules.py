@@ -29,15 +29,15 @@ from valkeyctl.dataplane.cluster.plan import plan as plan_of
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_roles, plan_scale_in
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import Announce, ClusterSwitchover, Forget
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.ranking import IN_FLIGHT_BYTES
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.view import ClusterView, Role
 
 REQUESTED = replace(SPEC, formed=True, primaries={0: 1, 2: 1})
 
 
-def switchovers(spec: Spec, view: View) -> list[ClusterSwitchover]:
+def switchovers(spec: ClusterSpec, view: ClusterView) -> list[ClusterSwitchover]:
     return actions_of(ClusterSwitchover, spec, view)
 
 
@@ -140,7 +140,7 @@ def test_plan_roles_waits_for_shard_without_primary() -> None:
     assert isinstance(plan_roles(replace(SPEC, primaries={0: 1}), view), Steps)
 
 
-TWO_REPLICAS = Spec("t", 3, 2, planned_layout(3), formed=True)
+TWO_REPLICAS = ClusterSpec("t", 3, 2, planned_layout(3), formed=True)
 
 
 def test_leaving_primary_switches_over_to_best_remaining_replica() -> None:
@@ -180,9 +180,9 @@ def test_scale_in_does_not_form_new_cluster() -> None:
 
 def test_scale_in_ignores_drained_shards() -> None:
     """A shard scale-in was interrupted before the shards were deleted, and a replica scale-in follows."""
-    six = Spec("t", 6, 1, planned_layout(6), formed=True)
+    six = ClusterSpec("t", 6, 1, planned_layout(6), formed=True)
     world = formed(six)
-    world.change_spec(Spec("t", 3, 1, planned_layout(3), formed=True))
+    world.change_spec(ClusterSpec("t", 3, 1, planned_layout(3), formed=True))
     assert isinstance(plan_scale_in(six, world.view(), keep=1), Done)
     list(passes(world))
     assert plan_scale_in(six, world.view(), keep=1) == Done()
@@ -201,7 +201,7 @@ def test_removed_members_are_forgotten_once_marked_failed() -> None:
     world = formed(TWO_REPLICAS)
     view = world.view()
     one_replica = replace(SPEC, formed=True)
-    remaining = View({member: outcome for member, outcome in view.outcomes.items() if member.ordinal < 2})
+    remaining = ClusterView({member: outcome for member, outcome in view.outcomes.items() if member.ordinal < 2})
     reasons = views.waits(one_replica, remaining)
     assert "which is no longer in the spec, is marked as failed" in reasons
     for shard in range(3):

@@ -24,13 +24,13 @@ from tests.unit.dataplane.cluster.views import (
 )
 from valkeyctl.dataplane.cluster.steps import AssignSlots, ForceFailover, TakeOver
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, UnreachableReason, View
+from valkeyctl.dataplane.view import Absent, ClusterView, ReplicaLink, Unreachable, UnreachableReason
 from valkeyctl.operations.topology.cluster import describe_forced_steps
 
 TAKEOVER = replace(SPEC, formed=True, takeover_after_s=30.0)
 
 
-def view_without(*members: Member, for_s: float = 60.0, replicas: int = 1) -> View:
+def view_without(*members: Member, for_s: float = 60.0, replicas: int = 1) -> ClusterView:
     """Return the view of a formed cluster in which the Pods of `members` are absent and marked failed."""
     world = formed(replace(SPEC, replicas=replicas))
     for member in members:
@@ -111,14 +111,16 @@ def test_voters_recreated_empty_are_not_awaited() -> None:
 
 def test_recently_lost_voter_delays_takeover() -> None:
     view = view_without(S00, S10)
-    view = View({**view.outcomes, S10: Absent(S10, 5.0)})
+    view = ClusterView({**view.outcomes, S10: Absent(S10, 5.0)})
     assert views.actions(TAKEOVER, view) == ()
 
 
-def loading(view: View, member: Member) -> View:
+def loading(view: ClusterView, member: Member) -> ClusterView:
     """Return `view` with `member` loading its dataset for 15 minutes."""
     endpoint = formed(replace(SPEC, replicas=2)).view().nodes[member].endpoint
-    return View({**view.outcomes, member: Unreachable(endpoint, UnreachableReason.LOADING, "loading", for_s=900.0)})
+    return ClusterView(
+        {**view.outcomes, member: Unreachable(endpoint, UnreachableReason.LOADING, "loading", for_s=900.0)}
+    )
 
 
 def test_loading_member_delays_takeover() -> None:
@@ -133,7 +135,7 @@ def test_takeover_waits_for_recently_lost_replica() -> None:
     spec = replace(TAKEOVER, replicas=2)
     view = view_without(S00, S10, Member(0, 2), replicas=2)
     assert views.actions(spec, view) == (TakeOver(S01), TakeOver(S11))
-    late = View({**view.outcomes, Member(0, 2): Absent(Member(0, 2), 5.0)})
+    late = ClusterView({**view.outcomes, Member(0, 2): Absent(Member(0, 2), 5.0)})
     assert views.actions(spec, late) == (TakeOver(S11),)
 
 

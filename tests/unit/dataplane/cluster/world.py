@@ -14,8 +14,8 @@ from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.cluster.steps import Action
-from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
-from valkeyctl.dataplane.view import Absent, Job, JobState, NodeView, Outcome, Peer, ReplicaLink, Role, View
+from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member, pod_name
+from valkeyctl.dataplane.view import Absent, ClusterView, Job, JobState, NodeView, Outcome, Peer, ReplicaLink, Role
 
 
 class Unsafe(AssertionError):  # noqa: N818  (describes the step)
@@ -66,7 +66,7 @@ class Node:
 class World:
     """All current and former nodes, and the keys that must not be lost. New nodes start with `version`."""
 
-    def __init__(self, spec: Spec, version: str = "9.1.2") -> None:
+    def __init__(self, spec: ClusterSpec, version: str = "9.1.2") -> None:
         self.spec = spec
         self.version = version
         self.nodes: dict[str, Node] = {}
@@ -126,7 +126,7 @@ class World:
                 first_node.banned.add(node.node_id)
                 return
 
-    def change_spec(self, spec: Spec) -> None:
+    def change_spec(self, spec: ClusterSpec) -> None:
         """Change the spec. New members get empty nodes, and surplus members are marked as leaving."""
         for member in spec.members:
             if member not in self.current:
@@ -152,12 +152,12 @@ class World:
         owners = [node for node in self._alive() if node.member.shard == shard and node.slots]
         return max(owners, key=lambda node: len(node.data)).member
 
-    def view(self, *, for_s: float = 60.0) -> View:
+    def view(self, *, for_s: float = 60.0) -> ClusterView:
         """Return the observed state. Members without a node have been absent for `for_s` seconds."""
         outcomes: dict[Member, Outcome] = {}
         for member in self.spec.all_members:
             outcomes[member] = self._observe(self.at(member)) if member in self.current else Absent(member, for_s)
-        return View(self.freshness.mark(outcomes))
+        return ClusterView(self.freshness.mark(outcomes))
 
     def _observe(self, node: Node) -> NodeView:
         replica = node.role is Role.REPLICA

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
-from valkeyctl.agent.failover.sentinel.tiebreak import BlockState, Observation, Primary, decide, uses_tiebreaker
+from valkeyctl.agent.failover.sentinel.tiebreak import BlockState, Primary, TiebreakObservation, decide, uses_tiebreaker
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
@@ -63,11 +63,11 @@ class PromotionBlock:
         if self.is_active and server.is_candidate:
             self._set_priority_to_zero()
 
-    def _observe(self, server: ServerState) -> Observation:
+    def _observe(self, server: ServerState) -> TiebreakObservation:
         spec = self._sentinels.spec
         primary = self._observe_primary(server, spec)
         down_after_s = 0.0 if spec is None else spec.down_after_ms / 1000
-        return Observation(primary, self._clock.now(), down_after_s)
+        return TiebreakObservation(primary, self._clock.now(), down_after_s)
 
     def _observe_primary(self, server: ServerState, spec: SentinelConfig | None) -> Primary | None:
         """Return the state of the primary, or None if the tiebreaker does not apply."""

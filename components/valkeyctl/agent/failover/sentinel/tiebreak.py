@@ -78,7 +78,7 @@ class Primary(Enum):
 
 
 @dataclass(frozen=True)
-class Observation:
+class TiebreakObservation:
     """The result of one check by a replica.
 
     Attributes:
@@ -123,7 +123,7 @@ class BlockState:
     block: Block | None = None
 
 
-def decide(observation: Observation, state: BlockState) -> BlockState:
+def decide(observation: TiebreakObservation, state: BlockState) -> BlockState:
     """Return the next state. The replica must not be promoted while that state has a `block`."""
     if observation.primary is Primary.CONNECTED:
         return BlockState(connected_at=observation.at)
@@ -135,7 +135,7 @@ def decide(observation: Observation, state: BlockState) -> BlockState:
     return replace(state, block=None)
 
 
-def _may_serve_without_replica(observation: Observation, state: BlockState) -> bool:
+def _may_serve_without_replica(observation: TiebreakObservation, state: BlockState) -> bool:
     """Return whether the primary may be accepting writes that a promotion of this replica would discard."""
     match observation.primary:
         case Primary.UNKNOWN | Primary.REROUTED:
@@ -154,7 +154,7 @@ def _may_serve_without_replica(observation: Observation, state: BlockState) -> b
             return False
 
 
-def _may_only_be_busy(observation: Observation, block: Block | None) -> bool:
+def _may_only_be_busy(observation: TiebreakObservation, block: Block | None) -> bool:
     """Return whether the primary has appeared down for too short a time to end a confirmed block."""
     if observation.primary is not Primary.DOWN or block is None:
         return False

@@ -24,12 +24,12 @@ from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.info import Memory
-from valkeyctl.dataplane.model import MAX_SHARDS, Member, Spec
+from valkeyctl.dataplane.model import MAX_SHARDS, ClusterSpec, Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Steps, merge_blocked
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.reconcile.steps import Wait
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 
 MAXMEMORY = "maxmemory"
 MAXMEMORY_POLICY = "maxmemory-policy"
@@ -204,7 +204,7 @@ class CapacityCheck:
     _until: float | None = None
     _passed: bool = False
 
-    def needs_more_memory(self, spec: Spec, view: View) -> bool:
+    def needs_more_memory(self, spec: ClusterSpec, view: ClusterView) -> bool:
         """Return whether the slots exceed the servers' current memory limits, so that migration must wait. Read-only.
 
         Raises `errors.BlockedError` if they do not fit with the desired settings either, before anything has been
@@ -219,7 +219,7 @@ class CapacityCheck:
             raise errors.BlockedError(blocked.reason, remedy=blocked.remedy, view=view)
         return bool(overfull_shards(state, keys, {}))
 
-    def filter_plan(self, spec: Spec, view: View, next_plan: ClusterPlan) -> ClusterPlan:
+    def filter_plan(self, spec: ClusterSpec, view: ClusterView, next_plan: ClusterPlan) -> ClusterPlan:
         """Return the plan, without new slot migrations if memory settings are pending or the slots do not fit.
 
         Read-only. Counts the keys on the source nodes once.
@@ -248,7 +248,7 @@ class CapacityCheck:
         self._passed = True
         return next_plan
 
-    def _count_keys(self, state: ClusterState, view: View) -> Mapping[int, int]:
+    def _count_keys(self, state: ClusterState, view: ClusterView) -> Mapping[int, int]:
         """Return the key count of each slot to migrate. The servers are queried only once."""
         if self.keys is None:
             with ConnectionPool(self.dialer, timeout_s=COUNT_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:

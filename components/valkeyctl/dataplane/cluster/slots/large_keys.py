@@ -42,11 +42,11 @@ from valkeyctl.dataplane.memory_budget import (
     buffer_limits,
     without_loan,
 )
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder, Steps
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.settings import parse_config_get
-from valkeyctl.dataplane.view import NodeView, View
+from valkeyctl.dataplane.view import ClusterView, NodeView
 
 SOURCE_COPIES = 2
 """The copies of a key that `MIGRATE` makes on the source: the serialized value, and the command that contains it."""
@@ -266,7 +266,7 @@ class LargeKeyCheck:
         refused: Whether the last plan was blocked by this check.
     """
 
-    spec: Spec
+    spec: ClusterSpec
     pool: ConnectionPool
     refused: bool = False
     _valid_until: dict[int, float] = field(default_factory=dict[int, float])
@@ -274,7 +274,7 @@ class LargeKeyCheck:
     #: The `run_id` of the source and the target when the migration of a slot with a large key was first allowed.
     _attempts: dict[int, tuple[str, str]] = field(default_factory=dict[int, tuple[str, str]])
 
-    def filter_plan(self, view: View, planned: ClusterPlan) -> ClusterPlan:
+    def filter_plan(self, view: ClusterView, planned: ClusterPlan) -> ClusterPlan:
         """Return the plan with only the migrations that are safe now, and with their batch limits. Read-only.
 
         After a refusal, no further slot is opened, but the open ones are finished.
@@ -317,7 +317,12 @@ class LargeKeyCheck:
                 self._valid_until.update(dict.fromkeys(step.slots, 0.0))
 
     def _next_step(
-        self, view: View, move: Move, servers: Mapping[Member, Server], alone: Move | None, builder: PlanBuilder[Action]
+        self,
+        view: ClusterView,
+        move: Move,
+        servers: Mapping[Member, Server],
+        alone: Move | None,
+        builder: PlanBuilder[Action],
     ) -> Move | None:
         """Return the part of `move` to apply now. `alone` is the step with a large key that its target could take."""
         source = servers[move.member]
@@ -352,7 +357,7 @@ class LargeKeyCheck:
         return replace(step, batch_bytes=small_bytes, max_key_bytes=small_bytes, timeout_s=timeout_s)
 
     def _large_step(
-        self, view: View, move: Move, servers: Mapping[Member, Server], builder: PlanBuilder[Action]
+        self, view: ClusterView, move: Move, servers: Mapping[Member, Server], builder: PlanBuilder[Action]
     ) -> Move | None:
         """Return `move` for only its first slot with a large key, if that can migrate now. Otherwise plan why not."""
         large = SlotSet.of(slot for slot in self._large if slot in move.slots)
@@ -388,7 +393,9 @@ class LargeKeyCheck:
             return _only(move, SlotSet.of([key.slot]))
         return None
 
-    def _measure(self, view: View, moves: Sequence[Move], builder: PlanBuilder[Action]) -> Mapping[Member, Server]:
+    def _measure(
+        self, view: ClusterView, moves: Sequence[Move], builder: PlanBuilder[Action]
+    ) -> Mapping[Member, Server]:
         """Query the servers of `moves` and measure their slots. Return the servers for which that has succeeded."""
         endpoints = {member: view.endpoints[member] for move in moves for member in _members_of(view, move)}
         results = dict(self.pool.each(endpoints, _query_server))
@@ -445,7 +452,7 @@ def _has_data(source: NodeView) -> bool:
     return source.keys > 0 and source.dataset_bytes > MIN_SMALL_BYTES
 
 
-def _fits_unmeasured(view: View, move: Move, moves: Sequence[Move], servers: Mapping[Member, Server]) -> bool:
+def _fits_unmeasured(view: ClusterView, move: Move, moves: Sequence[Move], servers: Mapping[Member, Server]) -> bool:
     """Return whether the target of an atomic migration could take all data of its sources even as one command."""
     size = sum(view.nodes[other.member].dataset_bytes for other in moves if other.to == move.to)
     source, *targets = (servers[member] for member in _members_of(view, move))
@@ -453,20 +460,20 @@ def _fits_unmeasured(view: View, move: Move, moves: Sequence[Move], servers: Map
     return isinstance(move, MigrateSlots) and not any(need.lacks_memory or need.too_low for need in needs)
 
 
-def _replicas_of(view: View, primary: NodeView) -> Iterator[NodeView]:
+def _replicas_of(view: ClusterView, primary: NodeView) -> Iterator[NodeView]:
     return (node for node in view.nodes.values() if node.primary_id == primary.node_id)
 
 
-def _has_replica_in_sync(view: View, primary: NodeView) -> bool:
+def _has_replica_in_sync(view: ClusterView, primary: NodeView) -> bool:
     return any(in_sync(replica, primary) for replica in _replicas_of(view, primary))
 
 
-def _members_of(view: View, move: Move) -> list[Member]:
+def _members_of(view: ClusterView, move: Move) -> list[Member]:
     """Return the source, the target and the target's replicas."""
     return [move.member, move.to, *(node.member for node in _replicas_of(view, view.nodes[move.to]))]
 
 
-def _small_bytes(view: View, move: Move, servers: Mapping[Member, Server]) -> int:
+def _small_bytes(view: ClusterView, move: Move, servers: Mapping[Member, Server]) -> int:
     return min(servers[member].small_bytes for member in _members_of(view, move))
 
 

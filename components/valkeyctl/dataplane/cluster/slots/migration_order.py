@@ -2,7 +2,7 @@
 
 A target must be serving, be known to all nodes and, if replicas are configured, have one in sync. A new shard is
 therefore completed before it gets slots, and a leaving shard is drained before it is removed. The replica is not
-required if it cannot be scheduled until the leaving members are gone (`Spec.no_spare_capacity`).
+required if it cannot be scheduled until the leaving members are gone (`ClusterSpec.no_spare_capacity`).
 
 No node is a source and a target at the same time. A target raises its epoch, which overrides all older claims. If it
 had just migrated slots away and not yet learned of their new owner, it would reclaim them without their keys.
@@ -178,8 +178,8 @@ def _migration_step(state: ClusterState, transfer: Transfer, builder: PlanBuilde
 def _version_conflict(state: ClusterState, transfer: Transfer) -> Blocked | None:
     """Return `Blocked` if the source runs Valkey 9 or later and the older target cannot read its keys, else None.
 
-    An upgrade migrates no slots until the rollout has finished (`Spec.keep_slots`), so this happens only if the spec
-    has the older version.
+    An upgrade migrates no slots until the rollout has finished (`ClusterSpec.keep_slots`), so this happens only if the
+    spec has the older version.
     """
     source = transfer.source
     target = transfer.target

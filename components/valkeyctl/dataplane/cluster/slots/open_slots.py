@@ -24,7 +24,7 @@ from valkeyctl.dataplane.view import NodeView, Role
 def close_open_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
     """Plan to finish or close every open slot on every node, including replicas.
 
-    A slot that is migrating to its desired shard is left to `migrate_slots` if `Spec.allow_migration` is set.
+    A slot that is migrating to its desired shard is left to `migrate_slots` if `ClusterSpec.allow_migration` is set.
     """
     openers: dict[int, list[NodeView]] = {}
     for node in state.view.nodes.values():

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import ClusterSpec
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.placement.primaries import with_protected_majority, with_spread_primaries
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.inputs.session import ClusterSession
@@ -17,13 +17,13 @@ _NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does 
 
 def with_placed_primaries(
     session: ClusterSession,
-    view: View,
+    view: ClusterView,
     pods: Sequence[PodState],
     operation: Operation = SILENT,
     *,
     is_new: bool = False,
     is_update: bool = True,
-) -> Spec:
+) -> ClusterSpec:
     """Return the session's spec with `primaries` set to the best placement for the Pods' current locations.
 
     The primaries are spread evenly if the spec requests that, or if the cluster was just formed (`is_new`): a Pod that

@@ -17,14 +17,14 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import BlockedError
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.loop import SETTLE_S
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.dataplane.wait import POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.operations.inputs.session import ClusterSession
 from valkeyctl.operations.plan.rollout import await_extra_copies, plan_meanwhile, plan_rollout
@@ -48,7 +48,7 @@ from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.evict import EVICTION_RETRY_S, PodReplacer
 
 SpecT = TypeVar("SpecT")
-ViewT = TypeVar("ViewT", View, ReplicationView)
+ViewT = TypeVar("ViewT", ClusterView, ReplicationView)
 
 MAX_STEP_AGE_S = 0.5
 """Seconds after which a replacement is planned again, because its Pod may have the only copy by then."""
@@ -234,13 +234,13 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
             self._loop.switch_over(Member(0, primaries[0]), primary)
 
 
-ClusterPlanner = Callable[[Spec, View], Plan[Action]]
+ClusterPlanner = Callable[[ClusterSpec, ClusterView], Plan[Action]]
 
 
 class ClusterLoop(Protocol):
     """The reconcile loop of a cluster within one update."""
 
-    def run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
+    def run_loop(self, spec: ClusterSpec, decide: ClusterPlanner, timeout_s: float) -> ClusterView:
         """Reconcile until `decide` returns Done, for at most `timeout_s` seconds, and return the last observation."""
         ...
 
@@ -251,7 +251,7 @@ EXTRA_SWITCHOVER_S = 6.0
 """Additional seconds for each further shard. Switchovers run sequentially, and the servers may have to retry one."""
 
 
-class ClusterRollout(Rollout[Spec, View, Action]):
+class ClusterRollout(Rollout[ClusterSpec, ClusterView, Action]):
     """The rolling update of a cluster. While `keeps_slots` is set, its reconcile loop migrates no slot."""
 
     def __init__(
@@ -262,19 +262,19 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         self._loop = loop
         self.keeps_slots = False
 
-    def _current_spec(self) -> Spec:
+    def _current_spec(self) -> ClusterSpec:
         return replace(self._session.spec, primaries={}, keep_slots=self.keeps_slots)
 
-    def _reconcile(self, planner: ClusterPlanner) -> View:
+    def _reconcile(self, planner: ClusterPlanner) -> ClusterView:
         return self._loop.run_loop(self._current_spec(), planner, float("inf"))
 
-    def _plan(self, spec: Spec, view: View) -> Plan[Action]:
+    def _plan(self, spec: ClusterSpec, view: ClusterView) -> Plan[Action]:
         return plan(defer_migration_until_upgraded(spec, view, outdated=bool(self._replacer.outdated)), view)
 
-    def _observed(self, spec: Spec, view: View) -> ObservedInstance:
+    def _observed(self, spec: ClusterSpec, view: ClusterView) -> ObservedInstance:
         return ObservedCluster(replace(spec, primaries=self._session.spec.primaries), view, self._extra)
 
-    def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002 - observes again
+    def _switch_over(self, primaries: Mapping[int, int], view: ClusterView) -> None:  # noqa: ARG002 - observes again
         timeout_s = SWITCHOVER_TIMEOUT_S + (len(primaries) - 1) * EXTRA_SWITCHOVER_S
         self._loop.run_loop(replace(self._current_spec(), primaries=dict(primaries)), SwitchoverPlanner(), timeout_s)
 
@@ -291,7 +291,7 @@ class SwitchoverPlanner:
 
     _stalled_since: float | None = None
 
-    def __call__(self, spec: Spec, view: View) -> Plan[Action]:
+    def __call__(self, spec: ClusterSpec, view: ClusterView) -> Plan[Action]:
         """Return the plan of `plan_roles`, or Done if that has stalled."""
         planned = plan_roles(spec, view)
         only_waits = isinstance(planned, Steps) and not planned.actions

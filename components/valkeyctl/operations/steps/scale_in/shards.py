@@ -14,9 +14,9 @@ from valkeyctl.dataplane.cluster.slots.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, planned_layout, union
 from valkeyctl.dataplane.cluster.steps import format_slots
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
-from valkeyctl.dataplane.model import CLIENT_PORT, Member, Spec, member_of_host, one_line, pluralize
+from valkeyctl.dataplane.model import CLIENT_PORT, ClusterSpec, Member, member_of_host, one_line, pluralize
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.view import JobState, NodeView, Role, View
+from valkeyctl.dataplane.view import ClusterView, JobState, NodeView, Role
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import desired_state_name, status_name, workload_name
@@ -49,7 +49,7 @@ def require_shard_capacity(desired: SharedInputs, section: ClusterSection, engin
     cluster = find_instance(desired, retry_s=WRITE_RETRY_S)
     if cluster is None:
         return
-    spec = Spec(
+    spec = ClusterSpec(
         desired.instance,
         desired.shards,
         desired.replicas,
@@ -226,7 +226,7 @@ def _refusal(ref: InstanceRef, shard: int, reason: str) -> ShardStillNeededError
     )
 
 
-def shard_state_of(shard: int, members: Collection[Member], view: View) -> ShardState:
+def shard_state_of(shard: int, members: Collection[Member], view: ClusterView) -> ShardState:
     """Derive a shard's state from an observation. `members` are the shard's members. Pure."""
     reachable = {member: node for member, node in view.nodes.items() if member.shard == shard}
     unreachable = tuple(member for member in sorted(members) if member not in reachable)
@@ -248,7 +248,7 @@ def shard_state_of(shard: int, members: Collection[Member], view: View) -> Shard
     )
 
 
-def _unreachable_owners(view: View) -> set[Member]:
+def _unreachable_owners(view: ClusterView) -> set[Member]:
     """Return the unreachable members that own slots according to the reachable nodes."""
     owners = (
         member_of_host(node.endpoint.instance, peer.host)
@@ -259,7 +259,7 @@ def _unreachable_owners(view: View) -> set[Member]:
     return {member for member in owners if member is not None and member not in view.nodes}
 
 
-def _others_own_all_slots(shard: int, view: View) -> bool:
+def _others_own_all_slots(shard: int, view: ClusterView) -> bool:
     """Return whether the reachable nodes of other shards own every slot.
 
     Returns False if one of them attributes a slot to, or migrates a slot with, any node outside that set.
@@ -272,9 +272,9 @@ def _others_own_all_slots(shard: int, view: View) -> bool:
     return owned == SlotSet.all() and referenced_ids <= ids
 
 
-def _observation_spec(instance: str, members: Collection[Member]) -> Spec:
-    """Return a placeholder Spec that makes `observe` query these members. It is never used for planning."""
-    return Spec(instance, 1, 0, planned_layout(1), leaving=tuple(sorted({*members} - {Member(0, 0)})))
+def _observation_spec(instance: str, members: Collection[Member]) -> ClusterSpec:
+    """Return a placeholder `ClusterSpec` that makes `observe` query these members. It is never used for planning."""
+    return ClusterSpec(instance, 1, 0, planned_layout(1), leaving=tuple(sorted({*members} - {Member(0, 0)})))
 
 
 def _port(status: InstanceStatus | None) -> int:
