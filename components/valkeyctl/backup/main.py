@@ -140,7 +140,7 @@ def _copied_until(job: Job) -> str:
     A backup of a standby is only as fresh as that, so the alert on overdue backups must not use its own time.
     """
     status = read_status(*job.scope)
-    if not (status and status.source and status.desired and status.desired.as_group.replication.source):
+    if not (status and status.source and status.desired and status.desired.source):
         return ""
     if not status.source.current_at:
         job.report.warn("the instance has not caught up with its source yet: the backup does not count as fresh")

@@ -83,7 +83,14 @@ from valkeyctl.kube.pods.orphans import mark_orphans
 from valkeyctl.kube.pods.placement import ToleranceCheck, placement_of, read_nodes, zones_of
 from valkeyctl.kube.pods.state import NO_WORKLOAD_REASONS, PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
-from valkeyctl.kube.records.desired_state import DesiredCluster, DesiredState, published_release, read_desired_state
+from valkeyctl.kube.records.desired_state import (
+    ClusterSection,
+    DesiredCluster,
+    DesiredState,
+    ReplicationSection,
+    published_release,
+    read_desired_state,
+)
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     PrimaryChange,
@@ -321,7 +328,7 @@ def _overview(found: FoundInstance, transport: str) -> Overview:
             result = _current(recorded, found.status, observation, limits)
             result = replace(result, conditions=(*result.conditions, *guard, *_tolerance(found, result, observation)))
             result = _with_agent_checks(found, result, observation)
-    if (source := found.desired.as_group.replication.source) is not None:
+    if (source := found.desired.source) is not None:
         observed = None
         with suppress(ValkeyctlError):  # `problem` has the cause.
             observed = request_report(discovery, transport)
@@ -437,8 +444,8 @@ def _with_agent_checks(found: FoundInstance, current: Overview, observation: _St
     desired = found.desired
     is_ready = current.phase == Phase.READY
     pods = [one.endpoint.pod for one in observation.outcomes.values() if isinstance(one, NodeView | ServerView)]
-    is_manual = found.architecture == REPLICA and desired.as_group.replication.automatic_failover_s is None
-    can_fail_over = desired.is_redundant and not is_manual and desired.as_group.replication.source is None
+    is_manual = found.architecture == REPLICA and desired.automatic_failover_s is None
+    can_fail_over = desired.is_redundant and not is_manual and desired.source is None
     added = check_agents(found.api, found.namespace, pods).conditions(is_ready=is_ready, can_fail_over=can_fail_over)
     phase = str(Phase.DEGRADED) if is_ready and unhealthy_conditions(added) else current.phase
     return replace(current, phase=phase, conditions=(*current.conditions, *added))
@@ -523,7 +530,8 @@ class _StatusObservation:
 
 def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _StatusObservation:
     discovery = found.discovery
-    desired = found.desired.as_cluster
+    # The workloads name the topology. The status may be missing, or lack its section.
+    desired = replace(found.desired, cluster=found.desired.cluster or ClusterSection(layout={})).as_cluster
     detailed = _desired_spec(found)
     spec = ClusterSpec(
         found.instance,
@@ -550,7 +558,8 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Sta
     namespace = found.namespace
     instance = found.instance
     discovery = found.discovery
-    desired = found.desired.as_group
+    # The workloads name the topology. The status may be missing, or lack its section.
+    desired = replace(found.desired, replication=found.desired.replication or ReplicationSection()).as_group
     status = found.status
     credentials = dialer.credentials
     spec = replication_spec(desired, instance, status)

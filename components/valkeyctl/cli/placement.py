@@ -32,14 +32,18 @@ def eviction_commands(
     ordinals = {member.shard: member.ordinal for member, pod in servers.items() if pod.pod in primaries}
     if len(ordinals) < desired.shards:
         return []
-    cluster = desired.as_cluster.cluster
-    moves_primaries = desired.as_cluster.protects_majority or cluster.spread_primaries
+    pinned: Mapping[int, int] = ordinals
+    axes: tuple[str, ...] = ()
+    if desired.cluster is not None:
+        axes = desired.cluster.spread_primaries
+        if axes or desired.as_cluster.protects_majority:
+            pinned = desired.cluster.primary_ordinals
     planner = MovePlanner(
         Placement({member: pod.node for member, pod in servers.items()}, zones),
         primaries=ordinals,
-        pinned=cluster.primary_ordinals if moves_primaries else ordinals,
-        axes=cluster.spread_primaries,
-        min_replicas=desired.as_group.replication.min_replicas_to_write,
+        pinned=pinned,
+        axes=axes,
+        min_replicas=desired.min_replicas_to_write,
     )
     return [_eviction_command(servers[member]) for member in planner.plan()]
 

@@ -136,3 +136,15 @@ def test_invalid_state_raises(api: Api, fake: FakeApi, text: str) -> None:
     fake.put(PATH, {"data": {KEY: text}})
     with pytest.raises(DesiredStateError, match=r"sessions-declared is invalid.*pulumi up"):
         read_desired_state(api, "valkey", "sessions")
+
+
+def test_state_cannot_be_narrowed_to_the_other_topology() -> None:
+    with pytest.raises(DesiredStateError, match="does not describe a replication group"):
+        _ = cluster_state(OWNER, SPEC).as_group
+    with pytest.raises(DesiredStateError, match="does not describe a cluster"):
+        _ = group_state(OWNER, "sessions", "replica", 2).as_cluster
+
+
+def test_cluster_has_no_source_and_no_lease_failover() -> None:
+    state = cluster_state(OWNER, SPEC)
+    assert (state.source, state.automatic_failover_s, state.min_replicas_to_write) == (None, None, 0)

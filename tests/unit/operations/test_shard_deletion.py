@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.support.desired_states import group_state
+from tests.support.desired_states import cluster_state, group_state
 from tests.support.operation import ProgressLog
 from tests.unit.dataplane.cluster.scenarios import finish, target
 from tests.unit.dataplane.cluster.scenarios import formed as world_with_keys
@@ -293,6 +293,19 @@ def test_only_a_published_source_needs_no_switchover(api: Api, fake: FakeApi, mo
     fake.put(f"{SETS}/sessions-s0", workload(0))
     assert (group := find_group(instance_ref(fake)))
     assert not group.spec.has_source
+
+
+def test_records_of_a_cluster_do_not_fail_the_preview_of_a_replication_group(
+    api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The error must be the refusal of `Preflight`, which names `architecture`."""
+    monkeypatch.setattr("valkeyctl.operations.observe.live_instance.dialer_of", Mock())
+    state = cluster_state("o", ClusterSpec("sessions", 3, 1, planned_layout(3)))
+    write_status(api, "valkey", "sessions", "o", InstanceStatus("Ready", formed=True, desired=state))
+    write_desired_state(api, "valkey", state)
+    fake.put(f"{SETS}/sessions-s0", workload(0))
+    assert (group := find_group(instance_ref(fake)))
+    assert (group.uses_lease, group.sentinels, group.spec.has_source) == (False, None, False)
 
 
 def test_deletion_is_allowed_while_instance_is_destroyed(fake: FakeApi) -> None:

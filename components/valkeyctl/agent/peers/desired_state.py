@@ -10,7 +10,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.kube.records.desired_state import KEY, DesiredGroup, DesiredState, parse_desired_state
+from valkeyctl.kube.records.desired_state import KEY, DesiredGroup, DesiredState, SourceConfig, parse_desired_state
 
 SOURCE_MARKER = "has-source"
 """The file that exists while the API server's copy has a source. It outlives the agent, and the mounted copy may not
@@ -25,9 +25,9 @@ def read_mounted_state(environment: Environment) -> DesiredState | None:
         return None
 
 
-def has_source(environment: Environment, state: DesiredGroup | None) -> bool:
-    """Return whether a source is set in `state`, or in the desired state that was last read from the API server."""
-    return (state is not None and state.replication.source is not None) or (environment.run / SOURCE_MARKER).exists()
+def has_source(environment: Environment, known: SourceConfig | None) -> bool:
+    """Return whether a source is `known`, or set in the desired state that was last read from the API server."""
+    return known is not None or (environment.run / SOURCE_MARKER).exists()
 
 
 @lru_cache(maxsize=1)  # The file is read many times per second, and rarely changes.
@@ -77,7 +77,8 @@ class DesiredStateCache:
     @property
     def has_source(self) -> bool:
         """Return whether the instance replicates a server outside it, as far as is known."""
-        return has_source(self._environment, self.current)
+        desired = self.current
+        return has_source(self._environment, desired and desired.replication.source)
 
     @property
     def others(self) -> tuple[Member, ...]:

@@ -34,5 +34,5 @@ def surviving_hosts(env: Environment, api: Api, others: Mapping[Member, Object |
     hosts = {env.host_of(member) for member in surviving}
     hosts |= {pod["status"].get("podIP") for pod in surviving.values()}
     if env.architecture == FAILOVER and (state := read_desired_state(api, env.namespace, env.instance)) is not None:
-        hosts |= {address.host for member, address in state.as_group.announced.items() if member in surviving}
+        hosts |= {address.host for member, address in state.announced.items() if member in surviving}
     return frozenset(hosts)

@@ -75,7 +75,7 @@ class Readiness:
         if state.link_up or not state.has_keys or not state.outside_full_sync:
             return False
         mounted = read_mounted_state(self._local.environment)
-        return has_source(self._local.environment, mounted and mounted.as_group)
+        return has_source(self._local.environment, mounted and mounted.source)
 
     def _write_refusal(self, state: ServerState) -> str:
         """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""

@@ -207,4 +207,4 @@ class ReconcileLock:
 def _has_desired_mode(environment: Environment, state: DesiredState) -> bool:
     """Return whether this Pod has the failover mode of the spec. While the mode changes, old Pods must not act."""
     pod_mode = (environment.architecture, environment.automatic_failover_s is not None)
-    return pod_mode == (state.architecture, state.as_group.replication.automatic_failover_s is not None)
+    return pod_mode == (state.architecture, state.automatic_failover_s is not None)

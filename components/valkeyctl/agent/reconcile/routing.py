@@ -289,7 +289,7 @@ class ClientRouter(Routing):
         slices, _ = self._read_slices()
         # Read after the slices, so that the writes below conflict with those of a member that is promoted meanwhile.
         state = read_desired_state(self._local.api(), env.namespace, env.instance)
-        if state is not None and state.as_group.replication.source is not None:
+        if state is not None and state.source is not None:
             self._write(slices, DesiredEndpoints(rw=(env.endpoint,)))
             self._write_readers(slices, replicas)
             self._copy_routed = replicas, now + ENDPOINTS_CHECK_S

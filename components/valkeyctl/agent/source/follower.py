@@ -114,9 +114,9 @@ class SourceFollower:
             self._log.warning(LOG_SOURCE, f"cannot read the desired state: {error.problem}")
             return
         self._group.desired.store(state)
-        if state is not None and state.as_group.replication.source != self._source:
+        if state is not None and state.source != self._source:
             self._close("the spec has changed")
-            self._source = state.as_group.replication.source
+            self._source = state.source
             self._latest = None
 
     def _query_peers(self) -> Mapping[Member, MemberStatus]:

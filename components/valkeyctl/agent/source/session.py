@@ -137,7 +137,7 @@ def may_replicate(local: LocalMember, source: SourceConfig) -> bool:
     state = read_desired_state(api, env.namespace, env.instance)
     lease = read_primary_lease(api, env.namespace, env.instance)
     is_vacant = lease is None or lease.holder is None
-    return state is not None and state.as_group.replication.source == source and is_vacant
+    return state is not None and state.source == source and is_vacant
 
 
 class RetryLimit:

@@ -59,6 +59,8 @@ class ClusterReconcilePolicy(ReconcilePolicy):
         """Return whether the placement of the `primaries` needs a reconcile. See `ReconcilePolicy`."""
         from valkeyctl.agent.reconcile import cluster  # noqa: PLC0415
 
+        if state.cluster is None:
+            return False  # The name now belongs to an instance of another topology.
         return cluster.placement_needs_lease(api, self._environment, state.as_cluster, primaries)
 
 

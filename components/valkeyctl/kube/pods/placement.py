@@ -57,7 +57,7 @@ class ToleranceCheck:
         except KubeError:
             return ()
         voters = [pod.member for pod in pods if pod.pod in primaries.values()] if desired.shards > 1 else []
-        min_replicas = desired.as_group.replication.min_replicas_to_write
+        min_replicas = desired.min_replicas_to_write
         return (fault_tolerance(placement, voters, config.quorum if config else 0, min_replicas),)
 
 

@@ -335,6 +335,11 @@ class CommonState:
         external = self.external or {}
         return {member: external[str(member)] for member in self.members if str(member) in external}
 
+    @property
+    def announced(self) -> Mapping[Member, Address]:
+        """The addresses by which a replication group and its Sentinels know a member, if not by its DNS name."""
+        return {member: Address(address.host, address.port) for member, address in self.external_members.items()}
+
 
 @dataclass(frozen=True, kw_only=True)
 class DesiredCluster(CommonState):
@@ -375,11 +380,6 @@ class DesiredGroup(CommonState):
 
     replication: ReplicationSection = field(default_factory=ReplicationSection, metadata=COMPUTED)
 
-    @property
-    def announced(self) -> Mapping[Member, Address]:
-        """The addresses by which the members and the Sentinels know a member, if not by its DNS name."""
-        return {member: Address(address.host, address.port) for member, address in self.external_members.items()}
-
     def members_in(self, namespace: str, instance: str) -> GroupMembers:
         """Return the members' addresses. The caller names the instance, because the status is untrusted."""
         return GroupMembers(namespace, instance, self.replicas, self.port, self.cluster_domain, self.announced)
@@ -390,7 +390,8 @@ class DesiredState(CommonState):
     """The stored form of the desired state, for code that serves all topologies.
 
     `pulumi up` sets only the section of the instance's topology. Code for one topology takes `as_cluster` or
-    `as_group`, in which a missing section has its defaults.
+    `as_group`. Code that may also meet another topology, as in a refused change of `architecture` or in the untrusted
+    status, reads the other properties, which never raise.
     """
 
     cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
@@ -404,12 +405,16 @@ class DesiredState(CommonState):
 
     @cached_property
     def as_cluster(self) -> DesiredCluster:
-        """The part that applies to a cluster."""
+        """This state as a cluster's. Raises DesiredStateError if it has no section `cluster`."""
+        if self.cluster is None:
+            raise _wrong_topology(self, "a cluster")
         return _copy_as(DesiredCluster, self)
 
     @cached_property
     def as_group(self) -> DesiredGroup:
-        """The part that applies to a replication group."""
+        """This state as a replication group's. Raises DesiredStateError if it has no section `replication`."""
+        if self.replication is None:
+            raise _wrong_topology(self, "a replication group")
         return _copy_as(DesiredGroup, self)
 
     def with_source(self, source: SourceConfig) -> DesiredState:
@@ -420,6 +425,29 @@ class DesiredState(CommonState):
     def sentinel_config(self) -> SentinelConfig | None:
         """The Sentinels, or None if the instance does not use Sentinel failover."""
         return None if self.replication is None else self.replication.sentinel
+
+    @property
+    def source(self) -> SourceConfig | None:
+        """The server that the instance replicates, or None. A cluster never replicates one."""
+        return None if self.replication is None else self.replication.source
+
+    @property
+    def automatic_failover_s(self) -> int | None:
+        """The duration of the primary Lease, or None if the instance does not use Lease failover."""
+        return None if self.replication is None else self.replication.automatic_failover_s
+
+    @property
+    def min_replicas_to_write(self) -> int:
+        """The `minReplicasToWrite` of a replication group, or 0 for a cluster."""
+        return 0 if self.replication is None else self.replication.min_replicas_to_write
+
+
+def _wrong_topology(state: DesiredState, expected: str) -> DesiredStateError:
+    return DesiredStateError(
+        f"the desired state of {state.instance} does not describe {expected}",
+        cause=f"it has no section for that topology, and its architecture is `{state.architecture}`",
+        remedy="Run `pulumi up` to rewrite it.",
+    )
 
 
 def _copy_as(kind: type[StateT], state: CommonState, **changes: object) -> StateT:

@@ -209,12 +209,12 @@ def check_source(change: Change) -> None:
     """Reject `follow` for an instance that is not new, and other changes together with a fence or a promotion."""
     old = change.old
     new = change.new
-    desired = new.as_group.replication.source
+    desired = new.source
     changes_mode = new.paused or new.architecture != old.architecture
     # After a failed cutover, only the published state still has the source.
     if desired is None and not (changes_mode and old.architecture != CLUSTER):
         return
-    current = current_source(new.api, new, old.as_group.replication.source)
+    current = current_source(new.api, new, old.source)
     if desired is not None and current is None:
         status = new.read_status() or _retained_status(new)
         if status.formed and not desired.standby:

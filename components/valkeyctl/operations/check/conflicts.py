@@ -186,7 +186,7 @@ def _obstacles(change: Change, pods: ExistingPods) -> Iterator[str]:
         yield _NEW_SET_REMEDY
     if new.paused:
         yield "Apply `paused: true` first, and this change in a later `pulumi up`."
-    if new.as_group.replication.source or (published and published.as_group.replication.source):
+    if new.source or (published and published.source):
         yield "Promote the standby, or cut over from `bootstrap.source`, and make this change in a later `pulumi up`."
     is_persistent = (published is None or published.persistent) and all(map(has_claim, pods.servers))
     if not (is_persistent and new.persistent):

@@ -42,7 +42,7 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
     spec = desired.bootstrap
     location = desired.backup_location
     restores_own_latest = spec is not None and spec.backup == LATEST and spec.location == location
-    if desired.published().as_group.replication.source is not None or restores_own_latest:
+    if desired.published().source is not None or restores_own_latest:
         return
     backups = _earlier_backups(desired, api, engine) if location else {}
     if spec is None:

@@ -96,7 +96,7 @@ def _measure(change: Change) -> Measurement:
 
 
 def _memory_spec(inputs: PreflightInputs) -> MemorySpec:
-    blocker = "an instance that replicates a source evicts no keys" if inputs.as_group.replication.source else ""
+    blocker = "an instance that replicates a source evicts no keys" if inputs.source else ""
     return MemorySpec(
         limits_of(dict(inputs.pod_templates[0].template)).actual if inputs.pod_templates else None,
         maxmemory_of(inputs.live_settings),

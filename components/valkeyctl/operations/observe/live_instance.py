@@ -129,12 +129,13 @@ def find_group(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveGroup | None:
     status = read_status(api, ref.namespace, ref.instance)
     published = read_published_state(api, ref)
     # If the status was deleted, only the published state shows that the Lease or the Sentinels choose the primary.
-    stored = (status and status.desired) or published
-    recorded = stored.as_group if stored else DesiredGroup(replicas=size - 1)
+    # Both are a cluster's in the preview of a change of `architecture`, which `Preflight` refuses.
+    stored = (state for state in (status and status.desired, published) if state and state.replication)
+    recorded = next((state.as_group for state in stored), DesiredGroup(replicas=size - 1))
     spec = replication_spec(recorded, ref.instance, status)
     # An agent could add a source to the status, and a standby needs no switchover.
     if published is not None:
-        spec = replace(spec, has_source=published.as_group.replication.source is not None)
+        spec = replace(spec, has_source=published.source is not None)
     members = GroupMembers(ref.namespace, ref.instance, size - 1, ref.port, recorded.cluster_domain, recorded.announced)
     config = trusted_sentinel_config(recorded.replication.monitored_by, ref.namespace, ref.instance)
     return LiveGroup(

@@ -51,7 +51,7 @@ def needs_extra_copy(desired: SharedInputs, pods: Collection[PodState]) -> bool:
     """
     has_one_replica = desired.replicas == 1 or (desired.replicas == 0 and desired.may_add_replica)
     is_on_volumes = desired.persistent and not lacks_volumes(pods)
-    is_only_in_memory = not is_on_volumes and desired.published().as_group.replication.source is None
+    is_only_in_memory = not is_on_volumes and desired.published().source is None
     is_enabled = desired.extra_copy is not ExtraCopyMode.DISABLED
     return is_enabled and has_one_replica and is_only_in_memory and any(map(_stops_a_server, pods))
 

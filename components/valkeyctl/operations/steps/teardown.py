@@ -171,7 +171,7 @@ def _changes_addresses(desired: GroupInputs, recorded: DesiredState, api: Api) -
     """Return whether an existing member gets another address. A killed update leaves the agents behind the status."""
     states = filter(None, (recorded, read_published_state(api, desired.ref)))
     return any(
-        state.as_group.announced.get(member) != desired.announced.get(member)
+        state.announced.get(member) != desired.announced.get(member)
         for state in states
         for member in set(state.members) & set(desired.members)
     )

@@ -206,7 +206,7 @@ class LeaseClient:
         self._record_response()
         env = self._env
         state = read_desired_state(api, env.namespace, env.instance)
-        if state is None or (duration_s := state.as_group.replication.automatic_failover_s) is None:
+        if state is None or (duration_s := state.automatic_failover_s) is None:
             self.replacement = None
             return
         replacement = new_primary_lease(env.namespace, env.instance, state.owner, duration_s=duration_s)

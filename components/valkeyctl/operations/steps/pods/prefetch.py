@@ -24,7 +24,7 @@ def observation_reads(discovery: MemberDiscovery, desired: DesiredState) -> list
         reads.append(discovery.terminating_claims)
     if desired.replication is not None:
         reads.append(partial(read_endpoints, discovery.api, discovery.namespace, discovery.instance))
-    if (sentinels := desired.as_group.replication.monitored_by) is not None:
+    if (sentinels := desired.replication and desired.replication.monitored_by) is not None:
         reads.append(SentinelDiscovery(discovery.api, discovery.namespace, sentinels.set_name).pods)
         secret = path_of("v1", "secrets", discovery.namespace, system_secret_name(sentinels.set_name))
         reads.append(partial(discovery.api.find, secret))

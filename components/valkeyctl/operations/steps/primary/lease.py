@@ -261,7 +261,7 @@ def vacate_stale_lease(api: Api, desired: GroupInputs, before: InstanceStatus | 
     lease_reenabled = (
         desired.replication.automatic_failover_s is not None
         and previous_spec is not None
-        and previous_spec.as_group.replication.automatic_failover_s is None
+        and previous_spec.automatic_failover_s is None
     )
     if lease_reenabled and primary is not None:
         _vacate(api, desired, primary)

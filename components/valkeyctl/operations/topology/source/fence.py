@@ -70,7 +70,7 @@ class Fence:
                 raise
             except ValkeyctlError as error:
                 self._revert(primary, published)
-                note = _UNCHANGED if published.as_group.replication.source is None else ""
+                note = _UNCHANGED if published.source is None else ""
                 error.remedy = f"{error.remedy}\n{note}".strip()
                 raise
             self._write_record(SourceRecord(was_primary=True, awaits_promotion=is_switchover))

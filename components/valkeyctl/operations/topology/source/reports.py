@@ -45,7 +45,7 @@ def current_source(api: Api, ref: InstanceRef, recorded: SourceConfig | None) ->
     `recorded` is the source in Pulumi's state. It applies only if the desired-state ConfigMap is missing or invalid.
     """
     published = read_published_state(api, ref)
-    return recorded if published is None else published.as_group.replication.source
+    return recorded if published is None else published.source
 
 
 def request_reports(discovery: MemberDiscovery, transport: str) -> dict[Member, SourceReport]:
