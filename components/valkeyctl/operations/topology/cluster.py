@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from valkeyctl.dataplane.cluster.conditions import Report, report
@@ -334,7 +335,7 @@ class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
     def migrate_slots(self) -> None:
         """Join the new shards, and migrate the slots. Only an outdated Pod that holds this up is replaced."""
         self._pods.begin()
-        self.run_loop(self._spec, self._plan_pass)
+        self.run_loop(self._spec, plan, until_outdated=True)
         if self._pods.outdated:
             self._rollout.replace_blocking_pods()
 
@@ -345,14 +346,21 @@ class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
         `apply_all` in `dataplane/cluster/apply.py` sends `CLUSTER ADDSLOTSRANGE`.
         """
         self._pods.begin()
-        view = self.run_loop(self._spec, self._plan_pass)
+        view = self.run_loop(self._spec, plan, until_outdated=True)
         if self._pods.outdated:
             view = self._rollout.run()
         self._pods.pause_deployments()
         self._final_view = self._place_primaries(view)
 
-    def run_loop(self, spec: ClusterSpec, decide: ClusterPlanner, timeout_s: float = float("inf")) -> ClusterView:
-        """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline."""
+    def run_loop(
+        self,
+        spec: ClusterSpec,
+        decide: ClusterPlanner,
+        timeout_s: float = float("inf"),
+        *,
+        until_outdated: bool = False,
+    ) -> ClusterView:
+        """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline. See `_plan_pass`."""
         return reconcile_cluster(
             spec,
             self.session.discovery,
@@ -360,21 +368,37 @@ class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
             deadline_s=timeout_s,
             deadline=self._reporter.deadline,
             operation=self,
-            planner=lambda spec, view: self._plan_within_capacity(decide, spec, view),
+            planner=partial(self._plan_pass, decide=decide, until_outdated=until_outdated),
         )
 
-    def _plan_pass(self, spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
-        """Plan one pass of the reconcile loop. The loop ends early if a Pod is outdated, which takes a rollout."""
-        self._pods.watch(ObservedCluster(spec, view, self._desired.extra_members), members_missing=bool(view.missing))
-        return Done() if self._pods.outdated else plan(spec, view)
+    def _plan_pass(
+        self, spec: ClusterSpec, view: ClusterView, *, decide: ClusterPlanner, until_outdated: bool
+    ) -> ClusterPlan:
+        """Plan one pass of the reconcile loop. These are all the steps from an observation to a plan, in order.
 
-    def _plan_within_capacity(self, decide: ClusterPlanner, spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
-        """Return the plan of `decide`, and keep the view so that `check_interrupted` can find unreachable members."""
+        1. Record the view, for the progress line and for `check_interrupted`.
+        2. Add what only Kubernetes shows: that new Pods lack capacity, and which missing members have no data.
+        3. With `until_outdated`, end the loop if a Pod is outdated, because that takes a rollout.
+        4. Call the pure planner `decide`: `plan`, or one of a rollout.
+        5. Hold back the slot migrations that do not fit into their target's memory.
+
+        `reconcile_cluster` then holds back the migrations of keys that are too large, as it does for the agents.
+        """
         self._last_view = view
         self._reporter.phases.observe(view)
-        spec = replace(spec, no_spare_capacity=self._pods_lack_capacity)
         self.watch.start_deadline.reset(view.nodes)
-        planned = decide(spec, mark_members_without_data(spec, view, self.session.discovery))
+
+        spec = replace(spec, no_spare_capacity=self._pods_lack_capacity)
+        marked = mark_members_without_data(spec, view, self.session.discovery)
+
+        if until_outdated:
+            observed = ObservedCluster(spec, marked, self._desired.extra_members)
+            self._pods.watch(observed, members_missing=bool(marked.missing))
+            if self._pods.outdated:
+                return Done()
+
+        planned = decide(spec, marked)
+
         # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
         return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned
 
