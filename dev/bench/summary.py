@@ -23,7 +23,6 @@ CHART = PAGE.with_suffix(".svg")
 RECORD = PAGE.parent / "releases" / f"{CURRENT_RELEASE}.md"
 FASTER_COLOR = "#2b7bba"
 SLOWER_COLOR = "#d9730d"
-NO_ROWS = "None is recorded for this release.\n"
 
 
 @dataclass(frozen=True)
@@ -135,7 +134,6 @@ def load_all() -> dict[str, Result]:
 def tables(results: dict[str, Result]) -> dict[Path, dict[str, str]]:
     """Return the tables of each page by name. The test record takes no measurement of another release."""
     current = {name: result for name, result in results.items() if result.release == CURRENT_RELEASE}
-    measured = [item for item in (*OPERATIONS, *BATCHES, *MEMORY, *DETAILS) if item.benchmark in current]
     return {
         PAGE: {
             "operations": _ratios(OPERATIONS, results),
@@ -144,13 +142,20 @@ def tables(results: dict[str, Result]) -> dict[Path, dict[str, str]]:
             "memory": _ratios(MEMORY, results),
             "largest": _simulation(results["large_cluster"]),
         },
-        RECORD: {
-            "runs": _runs(current),
-            "ratios": _ratios(measured, current),
-            "revisions": _revisions(current),
-            "missed": _missed_targets(current),
-        },
+        RECORD: {"benchmarks": _record_sections(current)},
     }
+
+
+def _record_sections(results: dict[str, Result]) -> str:
+    """Return the part of the test record that shows `results`. A table without rows gets no heading."""
+    measured = [item for item in (*OPERATIONS, *BATCHES, *MEMORY, *DETAILS) if item.benchmark in results]
+    sections = {
+        "## Benchmarks": _runs(results),
+        "### Ratios": _ratios(measured, results),
+        "### Against earlier revisions": _revisions(results),
+        "### Missed targets": _missed_targets(results),
+    }
+    return "".join(f"{heading}\n\n{table}\n" for heading, table in sections.items() if table)
 
 
 def with_tables(page: str, by_name: Mapping[str, str]) -> str:
@@ -193,7 +198,7 @@ def _simulation(result: Result) -> str:
 
 def _revisions(results: dict[str, Result]) -> str:
     if "revisions" not in results:
-        return NO_ROWS
+        return ""
     rows = results["revisions"].rows
     lines: dict[str, dict[str, str]] = {}
     for name, wall in rows.items():
@@ -230,7 +235,7 @@ def _runs(results: dict[str, Result]) -> str:
 
 def _table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
     if not lines:
-        return NO_ROWS
+        return ""
     return "".join(f"| {' | '.join(cells)} |\n" for cells in (header, ["---"] * len(header), *lines))
 
 

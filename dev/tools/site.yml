@@ -32,7 +32,7 @@ nav:
       - Benchmarks: dev/bench/README.md
       - SECURITY.md
       - Test records:
-          - docs/releases/0.7.0.md
+          - docs/releases/0.8.0.md
           - docs/releases/0.6.0.md
           - docs/releases/0.5.0.md
           - docs/releases/0.4.0.md

@@ -243,7 +243,7 @@ def test_extra_copy_can_become_permanent(instance: Instance, fake: FakeApi) -> N
 def test_new_release_is_tried_once_and_on_the_extra_copy(instance: Instance, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = Mock(return_value=False)
     monkeypatch.setattr(Canary, "wait", wait)
-    monkeypatch.setattr(publication, "read_release", Mock(return_value="0.6.0"))
+    monkeypatch.setattr(publication, "read_release", Mock(return_value="0.7.0"))
     instance.roll_out()
     assert [THIRD in call.args[0] for call in wait.mock_calls] == [True]
 

@@ -39,11 +39,23 @@ def test_record_shows_only_measurements_of_its_release(
 ) -> None:
     results = {name: replace(result, release=release, rows=dict(result.rows)) for name, result in saved.items()}
     results["up"].rows["too slow"] = Row("too slow", "s", [2], at_most=1)
-    tables = summary.tables(results)[summary.RECORD]
-    assert ("backup" in tables["runs"]) == is_shown
-    assert ("Back up" in tables["ratios"]) == is_shown
-    assert ("create" in tables["revisions"]) == is_shown
-    assert ("too slow" in tables["missed"]) == is_shown
+    text = summary.tables(results)[summary.RECORD]["benchmarks"]
+    for expected in ("[`backup`]", "| Back up", "| create", "| too slow", "#"):
+        assert (expected in text) == is_shown, expected
+
+
+def test_record_has_no_heading_for_a_table_without_rows(saved: dict[str, summary.Result]) -> None:
+    results = {name: replace(result, release="0.1.0") for name, result in saved.items()}
+    rows = {"in time": Row("in time", "s", [1], at_most=2)}
+    results["stuck_rollout"] = replace(saved["stuck_rollout"], release=record.CURRENT_RELEASE, rows=rows)
+    text = summary.tables(results)[summary.RECORD]["benchmarks"]
+    assert re.findall("(?m)^#.*", text) == ["## Benchmarks"]
+
+
+@pytest.mark.parametrize("path", sorted(summary.RECORD.parent.glob("*.md")), ids=lambda path: path.name)
+def test_record_has_no_empty_section(path: Path) -> None:
+    sections = re.split("(?m)^##+ ", re.sub("<!--.*?-->", "", path.read_text()))[1:]
+    assert [section for section in sections if len(section.strip().splitlines()) < 2] == []
 
 
 def test_chart_shows_the_saved_results(saved: dict[str, summary.Result]) -> None:

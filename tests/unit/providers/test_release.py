@@ -33,7 +33,7 @@ def test_releases_are_compared_as_numbers() -> None:
     assert is_newer("0.10", "0.9.3")
 
 
-@pytest.mark.parametrize(("recorded", "message"), [("99.1.2", "needs valkey-pulumi 99.1"), ("0.5.0", "in one step")])
+@pytest.mark.parametrize(("recorded", "message"), [("99.1.2", "needs valkey-pulumi 99.1"), ("0.6.0", "in one step")])
 def test_preflight_refuses_a_newer_or_skipped_release(fake: FakeApi, recorded: str, message: str) -> None:
     record(fake, recorded)
     assert message in refusals(inputs(fake), inputs(fake))
@@ -53,7 +53,7 @@ def test_newer_state_is_neither_updated_nor_deleted_without_its_namespace(fake: 
         provider.delete("valkey/sessions", outputs)
 
 
-@pytest.mark.parametrize(("recorded", "paused", "after"), [("0.6.0", False, VERSION), ("0.6.0", True, "0.6.0")])
+@pytest.mark.parametrize(("recorded", "paused", "after"), [("0.7.0", False, VERSION), ("0.7.0", True, "0.7.0")])
 def test_release_is_recorded_only_after_pods_have_run_it(
     fake: FakeApi, recorded: str, after: str, *, paused: bool
 ) -> None:

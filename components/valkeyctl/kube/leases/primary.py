@@ -33,8 +33,7 @@ DATA_LOSS_ANNOTATION = "valkeyctl/data-loss-accepted-for"
 LAST_PRIMARY_ANNOTATION = "valkeyctl/last-primary"
 #: The identity of a promotable replica that cannot reach the holder. Removed whenever a holder writes the Lease.
 UNREACHABLE_FROM_ANNOTATION = "valkeyctl/primary-unreachable-from"
-#: A `ZoneReport`, as `<identity>@<offset>`. Removed like the annotation above. It has a name of its own, because a
-#: holder of release 0.6 would act on that one even while it serves clients.
+#: A `ZoneReport`, as `<identity>@<offset>`. Removed like the annotation above.
 ZONE_REPORT_ANNOTATION = "valkeyctl/primary-unreachable-from-zone"
 DEFAULT_DURATION_S = 10
 

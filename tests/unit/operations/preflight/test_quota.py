@@ -147,8 +147,8 @@ def test_refusal_names_every_limit_that_is_too_low(fake: FakeApi, deployed: Obje
     assert "700Mi of limits.memory" in refusal.value.cause
 
 
-def test_higher_default_limit_of_the_sentinels_needs_room(fake: FakeApi, deployed: Object) -> None:
-    """Each Sentinel had 64Mi in release 0.6. Its sidecar keeps that limit."""
+def test_higher_limit_of_the_sentinels_needs_room(fake: FakeApi, deployed: Object) -> None:
+    """Each Sentinel goes from 64Mi to the default limit. Its sidecar keeps 64Mi."""
 
     def inputs(**sentinel: Any) -> Object:
         template = declare_once("failover", sentinel=sentinel).template("sessions-sentinel")
