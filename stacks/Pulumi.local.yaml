@@ -12,6 +12,8 @@ config:
       architecture: cluster
       shards: 3
       replicas: 1
+      # A rollout keeps an old Pod until a new one has run this long. The default is 60.
+      rollout: {minReadySeconds: 10}
       config:
         maxmemory-policy: noeviction
       resources:

@@ -516,6 +516,7 @@ class InstanceRolloutDict(TypedDict, total=False):
     """The arguments of `InstanceRollout` as a dict."""
 
     extra_copy: Input[Literal["Preferred", "Required", "Disabled"]]
+    min_ready_s: Input[int]
 
 
 class IssuerReferenceDict(TypedDict, total=False):
@@ -687,6 +688,7 @@ class RolloutDict(TypedDict, total=False):
     """The arguments of `Rollout` as a dict."""
 
     extra_copy: Input[Literal["Preferred", "Required", "Disabled"]]
+    min_ready_s: Input[int]
     max_parallel_shards: Input[int | None]
 
 

@@ -243,6 +243,7 @@ class Servers(Generic[ArgsT_co]):
             workload_revision=field(self.revision),
             may_add_replica=field(self._may_add_replica),
             extra_copy=field(lambda: ExtraCopyMode(args.rollout.extra_copy)),
+            min_ready_s=field(lambda: args.rollout.min_ready_s),
             version=field(lambda: version_label(args.server_image)),
             paused=args.paused,
             access=field(lambda: access_input(args.networking.access, args.exposed_services)),

@@ -216,6 +216,13 @@ class InstanceRollout(Model):
         "`Preferred` continues with a warning, and `Required` waits and then fails.",
         examples=["Required"],
     )
+    min_ready_s: Annotated[int, between(0, 3600, "must be 0 to 3600 seconds")] = Field(
+        default=60,
+        description="Seconds for which a new Pod must run without an exit before any shard loses its last old Pod, "
+        "0 to 3600. It applies once per rollout, and only if the containers, their configuration or their volumes "
+        "change. 0 turns the wait off.",
+        examples=[300],
+    )
 
 
 class ComponentSettings(ObjectMetadata, PodSettings):

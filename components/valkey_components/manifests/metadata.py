@@ -29,8 +29,6 @@ from ..config.versions import version_label
 if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
 
-#: Pod template annotation with the hash of the files that require a restart. A change marks the Pods as outdated.
-CONFIG_ANNOTATION = "valkeyctl/config"
 #: Pod template annotation with the value of `restart`. A new value replaces all Pods.
 RESTART_ANNOTATION = "valkeyctl/restart"
 #: Otherwise Pulumi waits for Pods or endpoints, and one stuck Pod would block the `pulumi up` that fixes it. The

@@ -36,7 +36,7 @@ class Milestone(Enum):
     DATA_RECEIVED = auto()  # The bytes received in a full synchronization.
     SYNC_LOADED = auto()  # The bytes read from the RDB file of a full synchronization.
     IN_SYNC = auto()
-    STAYED_READY = auto()  # The first Pod with new code, and the seconds.
+    STAYED_READY = auto()  # A new Pod and what it must prove, and the seconds.
     DNS_AWAITED = auto()  # The seconds.
     SWITCHED_OVER = auto()
     SLOTS_OWNED = auto()  # A shard, and the number of slots that it has ever owned.

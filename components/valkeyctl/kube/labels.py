@@ -70,6 +70,8 @@ MEMORY_LIMIT_ANNOTATION = "valkeyctl/memory-limit"
 MEMORY_LIMIT_FILE = "resized-memory-limit"
 #: On a server or Sentinel Pod: a digest of its agent and scripts.
 CODE_ANNOTATION = "valkeyctl/code"
+#: On a server Pod: the hash of the files that require a restart. A change marks the Pods as outdated.
+CONFIG_ANNOTATION = "valkeyctl/config"
 
 #: On a Pod: the emptyDir volumes that do not keep the cluster autoscaler from removing its node.
 EVICTABLE_VOLUMES_ANNOTATION = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"

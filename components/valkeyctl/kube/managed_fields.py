@@ -127,6 +127,13 @@ def with_changes_released(item: Object, ignored: Sequence[str] = ()) -> list[Obj
     return entries
 
 
+def latest_writers(item: Object, path: FieldPath) -> list[str]:
+    """Return the other field managers that have most recently written to the object, and own a field below `path`."""
+    foreign = [entry for entry in _entries(item) if not _is_own(entry, item) and owns(entry, path)]
+    latest = max((entry.get("time") or "" for entry in foreign), default="")
+    return [str(entry.get("manager")) for entry in foreign if (entry.get("time") or "") == latest]
+
+
 def revert_key(kind: str, name: str) -> str:
     """Return the key of an object in the input `reverts` of `Preflight`."""
     return f"{kind}/{name}"

@@ -37,6 +37,8 @@ PROVIDER = "pulumi.dynamic"
 PACKAGES = ("valkey_components", "valkeyctl")
 PROGRAM_FILES = ("Pulumi.yaml", "__main__.py", "settings.py")
 """The program's files at the top of a checkout. Only releases up to 0.3 have `settings.py` there."""
+SHORT_WAIT = {"rollout": {"minReadySeconds": 1}}
+"""The defaults of a test's stack. The wait for a new Pod stays on, but only `tests/e2e/rollouts` pays for all of it."""
 
 
 @cache
@@ -232,6 +234,8 @@ class Stack:
         kubernetes = {"context": CONTEXT, "namespace": self.namespace}
         document: dict[str, Any] = yaml.safe_load(self.config_file.read_text()) if self.config_file.exists() else {}
         values = {"kubernetes": kubernetes, "instances": dict(instances), **more}
+        if (self.project / PACKAGES[0]).resolve().parent == sources():  # An earlier release lacks the key.
+            values["defaults"] = SHORT_WAIT | (values.get("defaults") or {})
         document["config"] = {f"valkey:{key}": value for key, value in values.items() if value is not None}
         self.config_file.write_text(yaml.safe_dump(document))
 

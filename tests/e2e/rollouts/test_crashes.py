@@ -16,16 +16,19 @@ from tests.e2e.harness.program import Result
 from tests.e2e.harness.replication import FAILOVER, REPLICA
 from tests.e2e.harness.sandbox import Sandbox, small
 from tests.e2e.journeys.steps import assert_refused
+from valkey_components.args.instance import InstanceRollout
 
 pytestmark = pytest.mark.xdist_group(__name__)
 
+DEFAULT_WAIT = {"minReadySeconds": InstanceRollout().min_ready_s}
 SPECS = {
-    "sessions": small(replicas=2),
-    "cache": replication.small(REPLICA, replicas=1),
+    "sessions": small(replicas=2, rollout=DEFAULT_WAIT),
+    "cache": replication.small(REPLICA, rollout=DEFAULT_WAIT),
     "orders": replication.small(FAILOVER, replicas=1),
 }
 #: The prefixes of the Pods that get the broken template.
 ROLLOUTS = ("sessions-s", "cache-s", "orders-sentinel-")
+SHARDS = ("sessions-s0-", "sessions-s1-", "sessions-s2-", "cache-s0-")
 
 
 def exits_after(container: str, seconds: int) -> list[Object]:
@@ -62,11 +65,11 @@ def deployment(module_sandbox: Sandbox) -> Deployment[Any]:
     return deploy(module_sandbox, SPECS)
 
 
-def test_no_old_pod_is_replaced_after_the_first_crash(deployment: Deployment[Any], module_sandbox: Sandbox) -> None:
+def test_update_fails_while_every_shard_has_an_old_pod(deployment: Deployment[Any], module_sandbox: Sandbox) -> None:
     stack = deployment.stack
     stack.merge("sessions", containers=exits_after("server", 40))
-    # These rollouts are shorter.
-    stack.merge("cache", containers=exits_after("server", 15))
+    stack.merge("cache", containers=exits_after("server", 25))
+    # The Sentinels wait only for DNS caches.
     stack.merge("orders", sentinel=replication.sentinel_section(containers=exits_after("sentinel", 20)))
     old_at_crash: dict[str, set[str]] = {}
 
@@ -82,7 +85,7 @@ def test_no_old_pod_is_replaced_after_the_first_crash(deployment: Deployment[Any
     failed = stack.finish(running, expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
     assert_names_each_exit(failed)
     assert_refused(failed, "the new Pod sessions-s", "its container server exited", "its container sentinel exited")
-    assert old_at_crash["sessions-s"]
+    assert all(old_uids(pods(module_sandbox, shard)) for shard in SHARDS)
     assert {prefix: old_uids(pods(module_sandbox, prefix)) for prefix in ROLLOUTS} == old_at_crash
 
 
@@ -95,7 +98,7 @@ def test_another_update_does_not_continue(deployment: Deployment[Any], module_sa
 def test_revert_replaces_only_the_new_pods(deployment: Deployment[Any], module_sandbox: Sandbox) -> None:
     before = old_uids(pods(module_sandbox, ""))
     deployment.stack.configure(SPECS)
-    deployment.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    assert "`rollout.minReadySeconds`" not in deployment.stack.run("up", "--yes", timeout_s=ROLLOUT_TIMEOUT_S).output
     reverted = pods(module_sandbox, "")
     assert not any(map(is_broken, reverted))
     assert before <= old_uids(reverted)

@@ -24,8 +24,7 @@ from valkeyctl.kube.labels import TEMPORARY_LABEL
 from valkeyctl.operations.apply import publication
 from valkeyctl.operations.steps.pods import watch
 from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.steps.rollout import crashes, temporary_replicas
-from valkeyctl.operations.steps.rollout.canary import Canary
+from valkeyctl.operations.steps.rollout import canary, temporary_replicas
 from valkeyctl.operations.steps.rollout.execute import ClusterRollout, GroupRollout
 from valkeyctl.operations.steps.updater import DriftObservation
 
@@ -241,11 +240,17 @@ def test_extra_copy_can_become_permanent(instance: Instance, fake: FakeApi) -> N
 
 
 def test_new_release_is_tried_once_and_on_the_extra_copy(instance: Instance, monkeypatch: pytest.MonkeyPatch) -> None:
-    wait = Mock(return_value=False)
-    monkeypatch.setattr(Canary, "wait", wait)
+    tried_on: list[list[str]] = []
+
+    def record_pods(_pod: dict[str, Any]) -> int:
+        tried_on.append(sorted(instance.sets.revisions()))
+        return 0
+
+    monkeypatch.setattr(canary, "liveness_timeout_s", record_pods)
     monkeypatch.setattr(publication, "read_release", Mock(return_value="0.7.0"))
     instance.roll_out()
-    assert [THIRD in call.args[0] for call in wait.mock_calls] == [True]
+    assert tried_on
+    assert all(f"sessions-{THIRD}" in pods for pods in tried_on)
 
 
 def crash(instance: Instance, member: Member) -> None:
@@ -275,12 +280,12 @@ def test_crash_of_a_new_pod_fails_each_update_until_the_container_keeps_running(
         crash(instance, member)
         return 60
 
-    monkeypatch.setattr(crashes, "required_uptime_s", crash_again)
+    monkeypatch.setattr(canary, "required_uptime_s", crash_again)
     with pytest.raises(UpdateFailedError, match=failure):
         instance.roll_out()
     assert {name for name, revision in instance.sets.revisions().items() if revision != NEW} == old_pods
 
-    monkeypatch.setattr(crashes, "required_uptime_s", lambda _crash: 2)
+    monkeypatch.setattr(canary, "required_uptime_s", lambda _crash: 2)
     instance.roll_out()
 
 
@@ -294,7 +299,7 @@ def test_crash_after_a_killed_update_stops_the_next_one_but_not_a_revert(
         crash(instance, THIRD)
         return 60
 
-    monkeypatch.setattr(crashes, "required_uptime_s", crash_again)
+    monkeypatch.setattr(canary, "required_uptime_s", crash_again)
     with pytest.raises(UpdateFailedError, match=f"new Pod sessions-{THIRD} has crashed"):
         instance.roll_out()
     assert instance.sets.revisions()["sessions-s0-0"] == GOOD

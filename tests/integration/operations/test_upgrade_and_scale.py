@@ -12,6 +12,7 @@ from tests.dataplane.writer import Writer
 from tests.integration.operations.rollout_env import GOOD, RolloutEnv, preflight_inputs, rollout_envs
 from tests.integration.providers.replication_env import STATUS
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
@@ -19,6 +20,7 @@ from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.operations.steps.progress import UpdateFailedError
+from valkeyctl.operations.steps.rollout import canary
 from valkeyctl.providers.preflight import PreflightProvider
 
 NEW = "r2"
@@ -67,6 +69,19 @@ def test_new_code_is_rolled_out_before_slots_migrate_to_new_shard(older: Rollout
     """All Pods of a new shard have the new code, so a broken release would restart every copy of its keys."""
     declare_newer(older, 3, "8.1")
     older.update(workload_revision=NEW, version="8.1.8", code_version="new")
+    assert_pods_were_replaced_first(older)
+
+
+def test_new_containers_are_rolled_out_before_slots_migrate_to_new_shard(
+    older: RolloutEnv, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(canary, "running_s", lambda _pod: 60)
+    older.sets.pod_spec["initContainers"] = [{"name": "added"}]
+    declare_newer(older, 3, "8.1")
+    for member in older.fleet.spec.members:
+        if member.shard < 2:
+            older.fake.objects[f"{PODS}/sessions-{member}"]["spec"]["initContainers"] = [{"name": "removed"}]
+    older.update(workload_revision=NEW, version="8.1.8", min_ready_s=60.0)
     assert_pods_were_replaced_first(older)
 
 

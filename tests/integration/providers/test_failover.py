@@ -35,12 +35,12 @@ from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.endpointslices import desired_endpoints, write_endpoints
 from valkeyctl.kube.labels import INSTANCE_LABEL
+from valkeyctl.kube.pods import uptime
 from valkeyctl.kube.records.desired_state import published_release
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.operations.observe import release
 from valkeyctl.operations.steps.primary.switchover import SwitchoverStrategy
 from valkeyctl.operations.steps.progress import UpdateFailedError
-from valkeyctl.operations.steps.rollout import canary
 from valkeyctl.operations.steps.updater import UpdateContext, UpdateResult
 from valkeyctl.operations.topology import replication as replication_topology
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
@@ -322,7 +322,7 @@ def test_release_is_recorded_only_after_a_pod_has_stayed_ready(fake: FakeApi, mo
                 env.update()
         assert published_release(fake.objects[DECLARED]) == VERSION
 
-        monkeypatch.setattr(canary, "_MARGIN_S", 1)
+        monkeypatch.setattr(uptime, "_RESTART_MARGIN_S", 1)
         assert env.update()["release"] == "99.0.0"
 
 

@@ -1,64 +1,272 @@
-"""Tests of the wait after the first Pod with new code."""
+"""What a rollout waits for, what it does not wait for, and what stops it besides a crash."""
 
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
-from valkeyctl.dataplane.deadline import Deadline
+from tests.unit.kube.pod_builders import in_seconds, terminating
+from tests.unit.operations.templated_pods import DAY_S, VARIABLE, Object, Servers, Shard, template
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.pods.state import Crash, PodState
+from valkeyctl.kube.labels import CODE_ANNOTATION
+from valkeyctl.kube.pods.state import VolumeChange
+from valkeyctl.kube.pods.workloads import ChangedImage, revision_of
+from valkeyctl.operations.inputs.props import GroupInputs
+from valkeyctl.operations.inputs.templates import PlannedTemplate
+from valkeyctl.operations.observe.containers import ContainerChanges
+from valkeyctl.operations.observe.pending import PendingWrites
+from valkeyctl.operations.plan.model import UpdatePlan
 from valkeyctl.operations.plan.rollout_model import Replace, RolloutStep, SwitchPrimaries
+from valkeyctl.operations.report.canary import describe_waits
 from valkeyctl.operations.steps.rollout.canary import Canary
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 
-OLD = PodState(Member(0, 0), "cache-s0-0", "Running", uid="0", code="old", ready=True, outdated=True)
-NEW = PodState(Member(0, 1), "cache-s0-1", "Running", uid="1", code="new", ready=True)
-
-pytestmark = pytest.mark.parametrize("step", [Replace((OLD.member,)), SwitchPrimaries({0: 1})])
-
-
-def pod(*, ready_s: int = 100, agent_s: int = 100, ready: bool = True, period_s: int = 20) -> Any:
-    ready_at, started_at = ((datetime.now(UTC) - timedelta(seconds=age)).isoformat() for age in (ready_s, agent_s))
-    agent = {"name": "agent", "state": {"running": {"startedAt": started_at}}}
-    probe = {"periodSeconds": period_s, "failureThreshold": 3, "timeoutSeconds": 15}
-    server = {"name": "server", "livenessProbe": probe}
-    condition = {"type": "Ready", "status": str(ready), "lastTransitionTime": ready_at}
-    return {
-        "metadata": {"name": NEW.pod, "uid": NEW.uid},
-        "spec": {"containers": [server]},
-        "status": {"conditions": [condition], "initContainerStatuses": [agent]},
-    }
-
-
-def observing(*states: Any) -> Canary:
-    deadline = Deadline(0, 30)
-    return Canary(Mock(pods=Mock(side_effect=[[state] for state in states])), deadline, CrashWatch(deadline))
+REPLACE_LAST = Replace((Member(0, 0),))
+SWITCH_OVER = SwitchPrimaries({0: 2})
+SERVERS: Any = Servers()
+MORE_MEMORY: Object = {"resources": {"requests": {"cpu": "200m", "memory": "2Gi"}, "limits": {"memory": "2Gi"}}}
+UNTRIED: dict[str, Object] = {
+    "variable": VARIABLE,
+    "image": {"version": "9.1.1"},
+    "configuration": {"config": {"databases": 32}},
+    "volume": {"volumes": [{"name": "scratch", "emptyDir": {}}]},
+    "user": {"podSecurityContext": {"runAsUser": 1000}},
+    "agent": {"agent": {"resources": {"limits": {"memory": "128Mi"}}}},
+}
+TRIED: dict[str, Object] = {
+    "restart": {"restart": "now"},
+    "label": {"podLabels": {"team": "shop"}},
+    "toleration": {"scheduling": {"tolerations": [{"key": "dedicated", "operator": "Exists"}]}},
+    "resize": MORE_MEMORY,
+}
 
 
-@pytest.mark.parametrize("unproven", [{"ready_s": 76}, {"agent_s": 5}, {"ready": False}, {"period_s": 60}])
-def test_the_rollout_waits_until_a_liveness_probe_would_have_failed(step: RolloutStep, unproven: Any) -> None:
-    canary = observing(pod(**unproven), pod())
-    assert NEW.pod in canary.pending(step, [OLD, NEW])
+def rolled_out_to_replicas(declared: Object, age_s: int = 5) -> Shard:
+    """Return a shard in which only the first member still has its old Pod."""
+    shard = Shard()
+    shard.declare(declared)
+    shard.create(2, age_s)
+    shard.create(1, 1)
+    return shard
+
+
+def pending(shard: Shard, step: RolloutStep = REPLACE_LAST, canary: Canary | None = None) -> str:
+    return (canary or shard.begin()).pending(step, shard.states(), SERVERS)
+
+
+def preview(shard: Shard, planned: Object, min_ready_s: int = 60) -> list[str]:
+    writes = PendingWrites(revision_of(planned), {"sessions-s0": PlannedTemplate.of(1, planned)})
+    pods = list(writes.applied_to(shard.states(), shard).values())
+    plan = UpdatePlan(replaced=tuple(pod for pod in pods if pod.needs_replacement))
+    assert plan.replaced
+    desired = GroupInputs(instance="sessions", replicas=len(pods) - 1, min_ready_s=min_ready_s)
+    return list(describe_waits(desired, plan, ContainerChanges(shard, pods, writes, shard.previous_revision)))
+
+
+def with_new_code() -> Object:
+    declared = template(restart="now")
+    declared["metadata"]["annotations"][CODE_ANNOTATION] = "new"
+    return declared
+
+
+@pytest.mark.parametrize("change", UNTRIED)
+def test_last_old_pod_stays_until_a_new_one_has_run_as_the_preview_says(change: str) -> None:
+    declared = template(**UNTRIED[change])
+    assert preview(Shard(), declared) == [
+        "keep an old Pod until a new one has run for 60 s (`rollout.minReadySeconds`)"
+    ]
+    shard = rolled_out_to_replicas(declared, age_s=25)
+    canary = shard.begin()
+    assert pending(shard, canary=canary).endswith(
+        "sessions-s0-2 to run for 60 s (`rollout.minReadySeconds`): 40 s left"
+    )
     assert not canary.deadline.has_passed
-    assert canary.pending(step, [OLD, NEW]) == ""
+    assert pending(rolled_out_to_replicas(declared, age_s=60)) == ""
 
 
-def test_a_restart_during_the_wait_stops_the_rollout(step: RolloutStep) -> None:
-    canary = observing(pod(agent_s=5), pod(agent_s=0))
-    crashed = replace(NEW, crashes=(Crash("agent", "exited with 1", "2026-01-01T00:00:00Z", 5),))
-    assert canary.pending(step, [OLD, NEW])
-    with pytest.raises(BlockedError, match=NEW.pod):
-        canary.pending(step, [OLD, crashed])
+@pytest.mark.parametrize("change", TRIED)
+@pytest.mark.parametrize("is_mutated", [False, True], ids=["plain", "mutating admission"])
+def test_same_containers_do_not_wait(change: str, *, is_mutated: bool) -> None:
+    declared = template(**TRIED[change])
+    before = Shard()
+    shard = rolled_out_to_replicas(declared)
+    for pod in (*before.pods(), *shard.pods()) if is_mutated else ():
+        pod["spec"]["containers"][0]["env"].append({"name": "INJECTED", "value": pod["metadata"]["name"]})
+    assert preview(before, declared) == []
+    assert pending(shard) == ""
+
+
+def test_transform_waits_only_if_it_changes_the_containers() -> None:
+    labeled, changed = template(), template()
+    labeled["metadata"]["labels"]["team"] = "shop"
+    changed["spec"]["containers"][0]["image"] = "other"
+    assert (preview(Shard(), labeled), pending(rolled_out_to_replicas(labeled))) == ([], "")
+    assert preview(Shard(), changed)
+    assert pending(rolled_out_to_replicas(changed))
+
+
+def test_only_the_last_old_pod_waits_and_only_once() -> None:
+    shard = Shard()
+    shard.declare(template(**VARIABLE))
+    canary = shard.begin()
+    shard.create(2, 1)
+    assert pending(shard, Replace((Member(0, 1),)), canary) == ""
+    shard.create(1, 60)
+    assert pending(shard, canary=canary) == ""
+    shard.create(1, 0)  # A drain has replaced the Pod that proved the template.
+    assert pending(shard, canary=canary) == ""
+
+
+def test_wait_is_off_with_zero_and_for_an_only_member() -> None:
+    declared = template(**VARIABLE)
+    shard = rolled_out_to_replicas(declared)
+    assert pending(shard, canary=shard.begin(min_ready_s=0)) == ""
+    assert preview(Shard(), declared, min_ready_s=0) == []
+    alone = Shard(size=1)
+    assert preview(alone, declared) == []
+    alone.declare(declared)
+    assert pending(alone) == ""
+
+
+@pytest.mark.parametrize("flaw", ["agent restarted", "server starting", "terminating"])
+def test_pod_proves_nothing_unless_its_core_containers_have_run(flaw: str) -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE), age_s=100)
+    status = shard.manifests[2]["status"]
+    if flaw == "agent restarted":
+        status["initContainerStatuses"][0]["state"]["running"]["startedAt"] = in_seconds(-5)
+    elif flaw == "server starting":
+        status["containerStatuses"][0]["started"] = False
+    else:
+        shard.manifests[2] = terminating(shard.manifests[2], in_seconds(30))
+    assert pending(shard)
+
+
+def test_replica_that_lags_does_not_restart_the_wait() -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE), age_s=100)
+    shard.manifests[2]["status"]["conditions"][0]["lastTransitionTime"] = in_seconds(-1)
+    assert pending(shard) == ""
+
+
+def test_switchover_precedes_the_wait_if_the_old_primary_can_follow() -> None:
+    assert pending(rolled_out_to_replicas(template(version="9.1.1", **VARIABLE)), SWITCH_OVER) == ""
+
+
+@pytest.mark.parametrize("change", [UNTRIED["configuration"], MORE_MEMORY, {"automaticFailover": False}])
+def test_switchover_waits_if_the_old_primary_could_not_follow(change: Object) -> None:
+    assert pending(rolled_out_to_replicas(template(**VARIABLE, **change)), SWITCH_OVER)
+
+
+def test_switchover_waits_for_another_minor_version_and_with_modules() -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE))
+    upgraded: Any = Servers(("8.1.8", "9.1.2", "9.1.2"))
+    assert shard.begin().pending(SWITCH_OVER, shard.states(), upgraded)
+    assert pending(shard, SWITCH_OVER, shard.begin(has_modules=True))
+
+
+def test_revert_does_not_wait_even_if_no_good_pod_is_left() -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE))
+    shard.create(0, 1)
+    assert preview(shard, template()) == []
+    shard.declare(template())
+    shard.create(2, 1)
+    shard.create(1, 1)
+    assert pending(shard) == ""
 
 
 @pytest.mark.parametrize(
-    "pods",
-    [[OLD], [replace(OLD, code=NEW.code), NEW], [replace(OLD, ready=False), NEW]],
-    ids=["first Pod", "same code", "no working Pod at risk"],
+    ("flaw", "waits"),
+    [
+        ({"volume_change": VolumeChange.REPLACE}, True),
+        ({"volume_change": VolumeChange.REPLACE, "volume_terminating": True}, False),
+        ({"outdated": True, "changed_images": (ChangedImage("server", "a", "b"),)}, False),
+    ],
+    ids=["another StorageClass", "deleted PVC", "edited image"],
 )
-def test_other_steps_do_not_wait(step: RolloutStep, pods: list[PodState]) -> None:
-    assert observing(pod(ready_s=0)).pending(step, pods) == ""
+def test_new_volume_waits_but_a_repair_does_not(flaw: Any, *, waits: bool) -> None:
+    shard = Shard(size=2)
+    shard.create(1, 1)
+    shard.manifests[0]["spec"]["containers"][0]["image"] = "a"
+    old, new = shard.states()
+    old = replace(old, **{"outdated": False, "changed_images": (), **flaw})
+    assert bool(shard.begin().pending(REPLACE_LAST, [old, new], SERVERS)) == waits
+
+
+@pytest.mark.parametrize("step", [Replace((Member(0, 1),)), SWITCH_OVER])
+def test_new_code_holds_every_ready_pod_until_a_liveness_probe_would_have_failed(step: RolloutStep) -> None:
+    shard = Shard()
+    assert preview(shard, with_new_code()) == ["wait until one Pod has been Ready for 135 s with the new code"]
+    shard.declare(with_new_code())
+    canary = shard.begin(min_ready_s=0)
+    assert pending(shard, step, canary) == "", "the first Pod"
+    shard.create(2, 130)
+    assert "sessions-s0-2 to stay Ready for 135 s with the new code: 10 s left" in pending(shard, step, canary)
+    shard.create(2, 135)["status"]["conditions"][0]["status"] = "False"
+    assert pending(shard, step, canary)
+    shard.create(2, 135)
+    assert pending(shard, step, canary) == ""
+
+
+def test_new_code_does_not_hold_a_pod_that_is_not_ready() -> None:
+    shard = Shard()
+    shard.declare(with_new_code())
+    shard.create(2, 1)
+    shard.manifests[1]["status"]["conditions"][0]["status"] = "False"
+    assert pending(shard, Replace((Member(0, 1),))) == ""
+
+
+def evict(shard: Shard, ordinal: int, *, has_run: bool = True) -> None:
+    """Let the kubelet evict a Pod, and the controller replace it."""
+    status = shard.manifests[ordinal]["status"]
+    status |= {"phase": "Failed", "reason": "Evicted", "message": "exceeded its local ephemeral storage limit"}
+    status["containerStatuses"] = [{"name": "server", "state": {"terminated": {"exitCode": 137}}}] if has_run else []
+    shard.evicted.append(shard.manifests[ordinal])
+    shard.create(ordinal, 0)
+
+
+def test_eviction_of_a_new_pod_by_its_kubelet_fails_only_the_update_that_sees_it() -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE))
+    canary = shard.begin()
+    evict(shard, 2)
+    with pytest.raises(BlockedError, match="node1 has evicted the new Pod sessions-s0-2") as failure:
+        canary.check(shard.states())
+    assert "ephemeral storage" in failure.value.cause
+    shard.begin().check(shard.states())
+
+
+@pytest.mark.parametrize(("ordinal", "has_run"), [(0, True), (2, False)], ids=["old Pod", "rejected by a full node"])
+def test_other_evictions_do_not_stop_the_rollout(ordinal: int, *, has_run: bool) -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE))
+    canary = shard.begin()
+    evict(shard, ordinal, has_run=has_run)
+    assert pending(shard, SWITCH_OVER, canary) == ""
+
+
+def annotate_template(shard: Shard, value: str) -> None:
+    declared = template()
+    declared["metadata"]["annotations"]["reloaded"] = value
+    shard.declare(declared)
+    fields = {"f:spec": {"f:template": {"f:metadata": {"f:annotations": {"f:reloaded": {}}}}}}
+    shard.statefulset["metadata"]["managedFields"] = [
+        {"manager": "earlier", "time": in_seconds(-DAY_S), "fieldsV1": fields},
+        {"manager": "Reloader", "time": in_seconds(0), "fieldsV1": fields},
+        {"manager": "kube-controller-manager", "time": in_seconds(1), "fieldsV1": {"f:status": {}}},
+    ]
+
+
+def test_write_that_outdates_a_replaced_pod_stops_the_update_and_names_its_manager() -> None:
+    shard = Shard()
+    annotate_template(shard, "before the update")
+    canary = shard.begin()
+    canary.record_replaced(shard.states()[2])
+    annotate_template(shard, "while the old Pod terminates")
+    canary.check(shard.states())
+    shard.create(2, 1)
+    canary.check(shard.states())
+
+    annotate_template(shard, "again")
+    shard.statefulset["metadata"]["generation"] = 2
+    canary.check(shard.states())
+    shard.statefulset["status"]["observedGeneration"] = 2
+    with pytest.raises(BlockedError, match="sessions-s0-2 is outdated again") as failure:
+        canary.check(shard.states())
+    assert failure.value.cause.startswith("field manager Reloader has changed the Pod template of StatefulSet")

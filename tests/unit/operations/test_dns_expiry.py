@@ -10,7 +10,7 @@ from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import DNS_CACHE_S, Member
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
+from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.evict import PodReplacer
 
 
@@ -37,7 +37,7 @@ def test_the_wait_is_bounded_if_the_clock_of_the_node_is_ahead(monkeypatch: pyte
 @pytest.mark.parametrize("by_name", [True, False])
 def test_a_switchover_waits_only_if_clients_use_the_name_of_its_target(*, by_name: bool) -> None:
     session = Mock(desired=Mock(announces_pod_names=by_name))
-    replacer = PodReplacer(session, Mock(), Mock(deadline=Deadline(0, 10)), Mock(), CrashWatch(Deadline(0, 10)))
+    replacer = PodReplacer(session, Mock(), Mock(deadline=Deadline(0, 10)), Mock(), Canary(Mock(), Deadline(0, 10)))
     replacer.pods = [pod(5)]
     assert bool(replacer.pending_dns([Member(0, 1)])) is by_name
     assert replacer.pending_dns([Member(0, 0)]) == ""

@@ -15,7 +15,7 @@ from valkeyctl.operations.apply.publication import report_failure
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.plan.rollout_model import ObservedCluster
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
+from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.evict import PodReplacer
 from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError
 
@@ -41,7 +41,9 @@ def watch_pods(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Me
     rollout = simulate_rollout(spec_of(1, 2))
     desired = SpecOverrides(temporary_replicas=1).apply_to(AssignmentInputs(replicas=1, extra_copy=mode))
     pods = [replace(pod, outdated=False, terminating=member in terminating) for member, pod in rollout.pods.items()]
-    replacer = PodReplacer(Mock(desired=desired), Mock(), Mock(deadline=deadline), Mock(), CrashWatch(deadline), pods)
+    replacer = PodReplacer(
+        Mock(desired=desired), Mock(), Mock(deadline=deadline), Mock(), Canary(Mock(evicted_pods=list), deadline), pods
+    )
     replacer.watch(ObservedCluster(rollout.spec, rollout.world.view(), desired.extra_members), members_missing=False)
 
 

@@ -38,7 +38,7 @@ from valkeyctl.operations.plan.rollout_model import (
     default_parallel_shards,
 )
 from valkeyctl.operations.steps.rollout import evict
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
+from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.evict import PodReplacer
 from valkeyctl.operations.steps.rollout.execute import Rollout
 
@@ -93,7 +93,8 @@ class LargeCluster(Rollout[ClusterSpec, ClusterView, Action]):
             spec=SPEC,
             members=SPEC.members,
         )
-        self.replacer = PodReplacer(session, SILENT, Mock(deadline=self.deadline), Mock(), CrashWatch(self.deadline))
+        canary = Canary(Mock(evicted_pods=list), self.deadline)
+        self.replacer = PodReplacer(session, SILENT, Mock(deadline=self.deadline), Mock(), canary)
         self.replacer.refresh()
         super().__init__(self.replacer, RolloutOptions(parallel_shards))
 
@@ -243,7 +244,7 @@ def test_batch_bypasses_only_the_budget_of_the_whole_instance(cluster: LargeClus
 
 
 def test_no_pod_is_replaced_once_one_of_many_new_pods_has_crashed(cluster: LargeCluster) -> None:
-    cluster.replacer.crashes.previous_revision = "previous"
+    cluster.replacer.canary.previous_revision = "previous"
     cluster.crashes_after_s = 3 * POD_START_S
     with pytest.raises(BlockedError, match="has crashed"):
         cluster.run()

@@ -57,6 +57,16 @@ def test_changes_arrive_without_list_requests(fake: FakeApi, watched: WatchedDis
     assert list_count(fake) == before
 
 
+def test_evicted_pod_is_remembered_after_its_deletion(fake: FakeApi, watched: WatchedDiscovery) -> None:
+    await_view(fake, watched)
+    fake.put(f"{PODS}/{SECOND}", pod(0, 1, phase="Failed", reason="Evicted"))
+    fake.remove(f"{PODS}/{SECOND}")
+    evict(watched.api, "valkey", FIRST, uid=watched.pods()[0]["metadata"]["uid"])
+    await_view(fake, watched)
+    assert names(watched) == []
+    assert list(map(name_of, watched.evicted_pods())) == [SECOND]
+
+
 @pytest.mark.usefixtures("watched")
 def test_sentinels_have_a_view_of_their_own_statefulset(fake: FakeApi) -> None:
     name = "sessions-sentinel"

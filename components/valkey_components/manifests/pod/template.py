@@ -12,6 +12,7 @@ from valkeyctl.kube.labels import (
     AGENT_CONTAINER,
     CLUSTER_DOMAIN_VARIABLE,
     CODE_ANNOTATION,
+    CONFIG_ANNOTATION,
     DATA_VOLUME,
     EVICTABLE_VOLUMES_ANNOTATION,
     MEMORY_LIMIT_ANNOTATION,
@@ -43,7 +44,7 @@ from ...args.validation import SecretKey
 from ...config.render import Settings, grace_period_s, memory_limit
 from ...config.reserved import DATA_DIR
 from ...config.versions import aof_checks_acl
-from ..metadata import CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity
+from ..metadata import RESTART_ANNOTATION, Identity
 from ..network import tls
 from .code import (
     HOSTS_FILE,

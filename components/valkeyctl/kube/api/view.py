@@ -32,6 +32,7 @@ class CollectionView(Watch):
         self._is_started = False
         #: The objects by name, or None while no watch request is open.
         self._objects: dict[str, Object] | None = None
+        self._last_states: dict[str, Object] = {}
         self._listed_at = NEVER
         self._confirmed_at = NEVER
 
@@ -57,6 +58,11 @@ class CollectionView(Watch):
                 self.start()
         return listed
 
+    def last_states(self) -> list[Object]:
+        """Return the last state of each object that the watch has reported, also if it was deleted since."""
+        with self._lock:
+            return list(self._last_states.values())
+
     def _request(self) -> None:
         # Without a resourceVersion, which could have expired, a watch begins with an event for each existing object.
         self._version = ""
@@ -75,6 +81,7 @@ class CollectionView(Watch):
         name = item["metadata"]["name"]
         with self._lock:
             assert self._objects is not None  # noqa: S101 - events follow `_accepted`
+            self._last_states[item["metadata"].get("uid") or name] = item
             if is_deleted:
                 self._objects.pop(name, None)
             else:

@@ -64,6 +64,13 @@ class PodDiscovery(ABC, Generic[M]):
     def expire(self) -> None:
         """Make the next reads bypass the watched view, if there is one. Call it before planning a destructive step."""
 
+    def evicted_pods(self) -> list[Object]:
+        """Return the Pods that a kubelet has evicted, as far as the watched view has seen them. Sends no request.
+
+        A StatefulSet deletes such a Pod at once, so a list request would rarely find it.
+        """
+        return []
+
     def existing_members(self) -> tuple[M, ...]:
         """Return the sorted members that a workload requests or that still have a Pod."""
         requested = map(self._member_named, _requested_pods(self.workloads()))

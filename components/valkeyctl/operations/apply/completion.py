@@ -47,9 +47,7 @@ class Completion:
         wait_for_sidecars(updater.watch, session.members, deadline, context)
         if not updater.is_fenced:
             _await_ready_pod(updater, context)
-        if self._active.try_new_release():
-            updater.reconcile()
-        if self._active.check_new_pods():
+        if self._active.await_new_pods():
             updater.reconcile()
 
     def record_release(self) -> str:

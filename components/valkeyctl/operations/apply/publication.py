@@ -45,7 +45,6 @@ from valkeyctl.operations.steps.pods.repair import (
 )
 from valkeyctl.operations.steps.pods.zones import record_zones
 from valkeyctl.operations.steps.progress import ProgressReporter
-from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.temporary_replicas import (
     create_temporary_claims,
     is_rejected,
@@ -127,28 +126,18 @@ class ActiveSpec:
             update_autoscaler_annotations(session.discovery, only_copies=False)
         self.updater.apply_zones(record_zones(session, self._zones))
 
-    def try_new_release(self) -> bool:
-        """Wait until a Pod has stayed Ready, if the update is about to record another release (ADR 31).
+    def await_new_pods(self) -> bool:
+        """Fail if a new Pod has crashed during the update, and wait for one that crashed before it (ADR 17).
 
-        A rollout normally makes this test before it replaces its second Pod. It cannot if the instance has a single
-        Pod, or if all Pods start with the new code after a pause.
+        If the update is about to record another release, also wait until a Pod has stayed Ready with it (ADR 31). A
+        rollout normally makes that test before it replaces its second Pod. It cannot if the instance has a single Pod,
+        or if all Pods start with the new code after a pause.
 
         Returns whether it had to wait. The caller must then reconcile again, because the agents repair nothing while
         the update holds the Lease.
         """
-        context = self._context
-        if context.is_release_tried or self.release in ("", release_after_update(self.release, paused=False)):
-            return False
-        context.is_release_tried = True
-        canary = Canary(self.updater.session.discovery, context.reporter.deadline, context.crashes)
-        return canary.wait(self.desired.members, context)
-
-    def check_new_pods(self) -> bool:
-        """Fail if a new Pod has crashed during the update, and wait for one that crashed before it (ADR 17).
-
-        Returns whether it had to wait, like `try_new_release`.
-        """
-        return self._context.crashes.wait(self.updater.session.discovery, self.desired.members, self._context)
+        is_new_release = self.release not in ("", release_after_update(self.release, paused=False))
+        return self._context.canary.wait(self.desired.members, self._context, tries_code=is_new_release)
 
     def close(self) -> None:
         """Close the connections, and store the current status in the context for the next `ActiveSpec`."""

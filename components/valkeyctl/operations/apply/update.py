@@ -64,7 +64,7 @@ from valkeyctl.operations.steps.pods.repair import (
     restore_replica_counts,
 )
 from valkeyctl.operations.steps.progress import ProgressReporter
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
+from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.temporary_replicas import (
     ExtraPods,
     NoRoomError,
@@ -149,7 +149,7 @@ class StageRunner:
         self.active.updater.wait_for_controller()
         while not self._history.has_run(Reconcile):
             pods = self._observe()
-            self._context.crashes.begin(pods.live)
+            self._context.canary.begin(pods.live)
             plan = plan_update(self._desired, pods.state, self._history)
             stage = plan.stages[0]
             self._announce(plan, pods.resize)
@@ -251,15 +251,11 @@ class StageRunner:
         """Replace the outdated Pods. If the rollout has temporary replicas, also wait until they can safely leave."""
         active = self._publish(overrides)
         active.updater.replace_pods()
-        if active.check_new_pods():
-            active.updater.replace_pods()
-        if overrides == SpecOverrides():
-            return
-        # The Pods of a new release must stay Ready for a while. Wait for that now: the temporary replicas have run its
-        # code the longest, so the wait is shortest. The second call repairs whatever has failed meanwhile.
-        if active.try_new_release():
-            active.updater.replace_pods()
-        await_aofs(active.updater.session, self._context.reporter.deadline, self._context)
+        # Wait for the new Pods now, because the temporary replicas have run the longest.
+        if active.await_new_pods():
+            active.updater.replace_pods()  # Repair whatever has failed meanwhile.
+        if overrides != SpecOverrides():
+            await_aofs(active.updater.session, self._context.reporter.deadline, self._context)
 
     def _migrate(self, stage: Migrate) -> None:
         try:
@@ -329,7 +325,9 @@ def _lock_instance(
             reporter=ProgressReporter(api, ref, engine, recorder, deadline),
             cleanup=cleanup,
             egress=cleanup.enter_context(EgressWatch(discovery, desired.members, formed=formed_before)),
-            crashes=CrashWatch(deadline, desired.previous_revision),
+            canary=Canary(
+                discovery, deadline, desired.previous_revision, desired.min_ready_s, has_modules=bool(desired.modules)
+            ),
         )
 
 

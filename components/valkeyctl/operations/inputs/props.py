@@ -308,6 +308,7 @@ class AssignmentInputs(SharedInputs):
         modules: The paths of the modules that every server must have loaded.
         rotate: The value of `auth.rotate`. A new one causes an update, which writes the connection Secrets.
         backup_location: The URL of `backup.destination`, or "" without `backup`.
+        min_ready_s: The seconds for which changed containers must run before a shard loses its last old Pod.
         previous_revision: The `workload_revision` of the last successful update, or "".
         bootstrap: The data with which to fill the instance once.
     """
@@ -316,6 +317,7 @@ class AssignmentInputs(SharedInputs):
     modules: Sequence[str] = ()
     rotate: str = ""
     backup_location: str = ""
+    min_ready_s: int = 0
     bootstrap: BootstrapSpec | None = None
     previous_bootstrap: PreviousBootstrap = field(default=PreviousBootstrap(), metadata=COMPUTED)
     previous_revision: str = field(default="", metadata=COMPUTED)

@@ -1,4 +1,4 @@
-"""The digest of a Pod template, which the program computes from the output of a workload (ADR 34). Pure."""
+"""The digests of a Pod template, which the program computes from the output of a workload (ADR 34). Pure."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import cast
 
-from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.api.objects import Object, annotation_of
 from valkeyctl.kube.labels import (
+    CODE_ANNOTATION,
+    CONFIG_ANNOTATION,
+    DATA_VOLUME,
     EVICTABLE_VOLUMES_ANNOTATION,
     MEMORY_LIMIT_VARIABLE,
     NO_DISRUPTION_ANNOTATION,
     ONLY_COPY_ANNOTATION,
     REVISION_ANNOTATION,
 )
-from valkeyctl.kube.pods.size import differs_only_in_size
+from valkeyctl.kube.pods.size import differs_only_in_size, without_size
 from valkeyctl.kube.pods.workloads import revision_of
 
 #: These annotations follow `replicas`, and an update patches them into running Pods.
@@ -33,16 +36,29 @@ _SIZED = (
 
 @dataclass(frozen=True)
 class PlannedTemplate:
-    """A workload after Pulumi's write or its dry run. The digests of its template are "" if it is unknown."""
+    """A workload after Pulumi's write or its dry run. The digests of its template are "" if it is unknown.
+
+    Attributes:
+        containers: The result of `containers_digest`.
+        code: The digest of the agent and the scripts.
+    """
 
     generation: int = 0
     digest: str = ""
     digest_without_size: str = ""
+    containers: str = ""
+    code: str = ""
 
     @classmethod
-    def of(cls, generation: int, template: object) -> PlannedTemplate:
+    def of(cls, generation: int, template: Object) -> PlannedTemplate:
         """Return the record of a known template."""
-        return cls(generation, template_digest(template), template_digest(template, with_size=False))
+        return cls(
+            generation,
+            digest=template_digest(template),
+            digest_without_size=template_digest(template, with_size=False),
+            containers=containers_digest(template),
+            code=annotation_of(template, CODE_ANNOTATION),
+        )
 
     def is_transformed(self, template: Object, revision: str) -> bool:
         """Return whether it differs from the live `template` in more than the spec's `revision` accounts for."""
@@ -54,7 +70,31 @@ class PlannedTemplate:
 def template_digest(template: object, *, with_size: bool = True) -> str:
     """Return a hash of a Pod template that is the same for the API's format and for that of Pulumi's SDK. Pure."""
     ignored = _PATCHED if with_size else (*_PATCHED, *_SIZED)
-    return sha256(json.dumps(_canonical(template, ignored), sort_keys=True).encode()).hexdigest()[:16]
+    return _hash(json.dumps(_canonical(template, ignored), sort_keys=True))
+
+
+def containers_digest(pod: Object) -> str:
+    """Return a hash of the containers of a Pod or a template in either format, with their configuration and volumes.
+
+    It is the same for all members. It omits the server's size, and the data volume, which the controller fills in.
+    """
+    spec = cast("Object", _canonical(pod.get("spec") or {}, (MEMORY_LIMIT_VARIABLE,)))
+    contents = {
+        "config": annotation_of(pod, CONFIG_ANNOTATION),
+        "code": annotation_of(pod, CODE_ANNOTATION),
+        "containers": without_size({"spec": {"containers": spec.get("containers")}}),
+        "initContainers": spec.get("initcontainers"),
+        "securityContext": spec.get("securitycontext"),
+        "volumes": {volume["name"]: volume for volume in spec.get("volumes", ()) if volume["name"] != DATA_VOLUME},
+    }
+    text = json.dumps(contents, sort_keys=True)
+    # The template of a Deployment names its member, and so may a variable that admission has added.
+    hostname = spec.get("hostname")
+    return _hash(text.replace(hostname, "") if hostname else text)
+
+
+def _hash(text: str) -> str:
+    return sha256(text.encode()).hexdigest()[:16]
 
 
 def _canonical(value: object, ignored: Sequence[str]) -> object:

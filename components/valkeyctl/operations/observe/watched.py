@@ -26,7 +26,8 @@ class _Views:
     def __init__(self, api: Api, namespace: str) -> None:
         self._api = api
         workloads = (workload_path(kind, namespace) for kind in WorkloadKind)
-        self._paths = (path_of("v1", "pods", namespace), *workloads, claims_path(namespace))
+        self._pods_path = path_of("v1", "pods", namespace)
+        self._paths = (self._pods_path, *workloads, claims_path(namespace))
         self._lock = threading.Lock()
         self._views: dict[str, CollectionView] = {}
         self._is_closed = False
@@ -43,6 +44,13 @@ class _Views:
     def expire(self) -> None:
         """Make the next read of each collection a list request."""
         self._expired_at = time.monotonic()
+
+    def evicted_pods(self) -> list[Object]:
+        """Return the last state of each watched Pod that a kubelet has evicted. A drain does not set that reason."""
+        with self._lock:
+            views = [view for url, view in self._views.items() if url.startswith(f"{self._pods_path}?")]
+        pods = (pod for view in views for pod in view.last_states())
+        return [pod for pod in pods if (pod.get("status") or {}).get("reason") == "Evicted"]
 
     def close(self) -> None:
         """Stop the watches, without waiting for their threads. Later reads are list requests. Idempotent."""

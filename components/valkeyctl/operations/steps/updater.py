@@ -35,7 +35,7 @@ from valkeyctl.operations.steps.pods.egress import EgressWatch
 from valkeyctl.operations.steps.pods.watch import PodWatch
 from valkeyctl.operations.steps.pods.zones import set_server_zones
 from valkeyctl.operations.steps.progress import Health, ProgressReporter, PulumiOperation
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
+from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.evict import PodReplacer
 
 
@@ -177,7 +177,6 @@ class UpdateContext(PulumiOperation):
         formed: Whether the instance has ever been Ready.
         finished: Whether an earlier update has completed.
         cleanup: Closes connections when the update ends.
-        is_release_tried: Whether a Pod has stayed Ready with the release that this update will record.
     """
 
     api: Api
@@ -188,8 +187,7 @@ class UpdateContext(PulumiOperation):
     reporter: ProgressReporter
     cleanup: ExitStack
     egress: EgressWatch
-    crashes: CrashWatch
-    is_release_tried: bool = False
+    canary: Canary
 
     def check_interrupted(self) -> None:
         """Raise if the Pulumi CLI has exited, the Lease is lost, or the Pods' egress is blocked."""
@@ -230,7 +228,7 @@ class Updater(Operation, ABC, Generic[DesiredT, SpecT]):
         self._context = context
         self._reporter = context.reporter
         self._desired: DesiredT = session.desired
-        self._pods = PodReplacer(self.session, self, context.reporter, self.watch.start_deadline, context.crashes)
+        self._pods = PodReplacer(self.session, self, context.reporter, self.watch.start_deadline, context.canary)
 
     def wait_for_controller(self) -> None:
         """Wait until the workloads' controller has observed the latest templates, which shows the outdated Pods."""

@@ -47,8 +47,10 @@ from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.inputs.props import ClusterInputs, Props, endpoint_outputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
+from valkeyctl.operations.observe.containers import ContainerChanges
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.limits import read_limits, settings_by_shard
+from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.plan.model import PendingMigration, SpecOverrides, UpdatePlan
 from valkeyctl.operations.plan.rollout import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.plan.rollout_model import (
@@ -64,7 +66,6 @@ from valkeyctl.operations.steps.pods.repair import drained_workloads, scale_down
 from valkeyctl.operations.steps.pods.watch import check_overloaded
 from valkeyctl.operations.steps.primary.placement import with_placed_primaries
 from valkeyctl.operations.steps.progress import Health
-from valkeyctl.operations.steps.rollout.canary import migration_waits_for_code
 from valkeyctl.operations.steps.rollout.execute import ClusterPlanner, ClusterRollout
 from valkeyctl.operations.steps.updater import (
     DriftObservation,
@@ -135,7 +136,7 @@ class ClusterTopology(Topology):
         endpoints = session.discovery()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
 
-        update = self._plan_stages(session, view, pods)
+        update = self._plan_stages(session, view, pods, query.pending)
         spec, planned = _plan_first_pass(session, view, pods, is_update=query.spec_changed)
         repairs = (*_describe_drained_shards(session.discovery, spec, view, planned), *pods.repairs)
         migration = _estimate_migration(session, view, endpoints, query.moving)
@@ -158,8 +159,10 @@ class ClusterTopology(Topology):
             tolerance=tolerance_of(session, health, pods.live),
         )
 
-    def _plan_stages(self, session: ClusterSession, view: ClusterView, pods: ObservedPods) -> UpdatePlan:
-        migration = _pending_migration(session, view, pods.after_resize)
+    def _plan_stages(
+        self, session: ClusterSession, view: ClusterView, pods: ObservedPods, pending: PendingWrites
+    ) -> UpdatePlan:
+        migration = _pending_migration(session, view, pods.after_resize, pending)
         return plan_update(self.desired, replace(pods.state, migration=migration))
 
     def _preview_rollout(
@@ -239,22 +242,38 @@ def _plan_lines(planned: ClusterPlan, migration: MigrationEstimate) -> tuple[Pla
     return (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
 
 
-def _pending_migration(session: ClusterSession, view: ClusterView, pods: Pods) -> PendingMigration:
-    """Return whether slots must migrate, and whether they need the code, version or memory of new Pods. Read-only."""
+def _pending_migration(
+    session: ClusterSession, view: ClusterView, pods: Pods, pending: PendingWrites
+) -> PendingMigration:
+    """Return whether slots must migrate, and whether they need the template or the memory of new Pods. Read-only."""
     desired = session.desired
     state = ClusterState(session.spec, view)
     if not session.spec.formed or not outgoing_slots(state):
         return PendingMigration.NONE
     if not any(pod.needs_replacement for pod in pods.values()):
         return PendingMigration.READY
-    has_untried_code = migration_waits_for_code(session, list(pods.values()))
-    if has_untried_code or migration_waits_for_rollout(session.spec, view, pods, desired.version):
+    has_untried_template = _may_fill_untried_pods(session, pods, pending)
+    if has_untried_template or migration_waits_for_rollout(session.spec, view, pods, desired.version):
         return PendingMigration.NEEDS_NEW_PODS
     if desired.maxmemory_raised and not _keeps_memory_limit(session):
         with suppress(BlockedError):  # The slots fit into no Pod, which the preview and `prepare` report.
             if CapacityCheck(session.dialer, _shard_settings(session), SILENT).needs_more_memory(session.spec, view):
                 return PendingMigration.NEEDS_NEW_PODS
     return PendingMigration.READY
+
+
+def _may_fill_untried_pods(session: ClusterSession, pods: Pods, pending: PendingWrites) -> bool:
+    """Return whether slots could migrate to Pods whose code or containers the rollout has yet to prove. Read-only.
+
+    Every Pod of an added shard has the new template, which could restart them all. A scale-in fills only old shards.
+    """
+    desired = session.desired
+    if session.spec.leaving_shards:
+        return False
+    states = list(pods.values())
+    changes = ContainerChanges(session.discovery, states, pending, desired.previous_revision)
+    changes_code = any(pod.uid and pod.code != desired.code_version for pod in states)
+    return changes_code or (desired.min_ready_s > 0 and any(map(changes.changes_containers, states)))
 
 
 def _keeps_memory_limit(session: ClusterSession) -> bool:
@@ -323,7 +342,7 @@ class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
         """Query the nodes for their slots, unless the cluster is new."""
         if not self.session.spec.formed:
             return PendingMigration.NONE
-        return _pending_migration(self.session, self._observe(), pods)
+        return _pending_migration(self.session, self._observe(), pods, PendingWrites())
 
     def replace_pods(self) -> None:
         """Replace the outdated Pods, while every shard keeps its slots."""

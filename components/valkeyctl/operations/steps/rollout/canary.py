@@ -1,13 +1,16 @@
-"""The wait for one Pod with new code, before a rollout continues or an instance records a release (ADR 17).
+"""The observation of the new Pods during an update: a rollout waits for them, and stops if one fails (ADR 17).
 
-A server with broken code can start and synchronize within seconds, and fail only later: a liveness probe takes a minute
-or two to restart it. By then, a rollout would have replaced every copy of the data.
+A server with a bad image, module or script can start and synchronize within seconds, and fail only later. By then, a
+rollout would have replaced every copy of the data. The kubelet restarts such a server, so its Pod looks healthy
+whenever the rollout plans a step. Only the Pod's status shows how long it has run, and its last exit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+import math
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
@@ -16,105 +19,271 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import SLOW_POLL_S, Poll
 from valkeyctl.kube.api.objects import Object, age_s
-from valkeyctl.kube.labels import CORE_CONTAINERS
 from valkeyctl.kube.pods.discovery import PodDiscovery
-from valkeyctl.kube.pods.state import PodState, read_pod_states
-from valkeyctl.operations.inputs.session import ClusterSession
-from valkeyctl.operations.plan.rollout_model import Replace, RolloutStep, SwitchPrimaries
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
+from valkeyctl.kube.pods.state import Crash, PodState, pod_state_of, read_pod_states, server_has_run
+from valkeyctl.kube.pods.uptime import liveness_timeout_s, ready_s, running_s
+from valkeyctl.kube.pods.workloads import identity_of, is_observed, name_of
+from valkeyctl.operations.observe.containers import ContainerChanges
+from valkeyctl.operations.observe.pending import PendingWrites
+from valkeyctl.operations.plan.canary import (
+    disrupts_ready_pod,
+    has_one_minor_version,
+    last_old_pods,
+    promotions_of_new_pods,
+)
+from valkeyctl.operations.plan.rollout_model import (
+    ObservedInstance,
+    Replace,
+    RolloutStep,
+    SwitchPrimaries,
+    rollout_pods,
+)
+from valkeyctl.operations.steps.rollout.failures import (
+    crash_error,
+    eviction_error,
+    outdated_again_error,
+    required_uptime_s,
+)
 
-#: Seconds for the container to stop after its last liveness probe, and for the kubelet to report that.
-_MARGIN_S = 10
-_REVERT = "To revert, run `pulumi up` with the previous release."
+#: The resolution of the countdown. Without a terminal, Pulumi prints a line for each change of the progress.
+_COUNTDOWN_STEP_S = 10
+
+
+class _Subject(Enum):
+    """What one Pod proves for the whole update."""
+
+    CODE = auto()
+    CONTAINERS = auto()
+
+
+@dataclass(frozen=True)
+class _Trial:
+    """The seconds for which a Pod has met a `goal`, and must meet it. The goal completes "waiting for"."""
+
+    pod: str
+    goal: str
+    elapsed_s: float
+    required_s: int
 
 
 @dataclass
 class Canary:
-    """A check that one Pod has run the new code for longer than its liveness probes need to fail.
+    """The new Pods of one update. Methods are read-only, and raise KubeError if a request fails.
 
-    The time comes from the Pod's status, so neither a resumed rollout nor a revert waits again.
+    The times come from the Pods' status. So they overlap with other waits, and a resumed rollout does not start over.
+
+    Attributes:
+        previous_revision: The template revision of the last successful update, or "" if there was none.
+        min_ready_s: The seconds for which changed containers must run before a shard loses its last old Pod.
+        has_modules: Whether the servers load modules, whose data an old server may be unable to read.
     """
 
     discovery: PodDiscovery[Any]
     deadline: Deadline
-    crashes: CrashWatch
+    previous_revision: str = ""
+    min_ready_s: int = 0
+    has_modules: bool = False
+    _has_begun: bool = False
+    _old_uids: frozenset[str] = frozenset()
+    _old_pods_created_until: str | None = None
+    _earlier_exits: set[tuple[str, str, str]] = field(default_factory=set[tuple[str, str, str]])
+    _earlier_evictions: frozenset[str] = frozenset()
+    _replaced_uids: dict[Member, str] = field(default_factory=dict[Member, str])
+    _proven: set[_Subject] = field(default_factory=set[_Subject])
 
-    def pending(self, step: RolloutStep, pods: Sequence[PodState]) -> str:
-        """Return what to wait for before `step`, or "" if it may proceed. Read-only.
+    def begin(self, pods: Sequence[PodState]) -> None:
+        """Record the Pods as the update found them. Later calls do nothing.
 
-        Raises BlockedError if a container with the new code has crashed during the update, or KubeError.
+        The controller must have observed the latest templates, and no Pod may have been resized or replaced yet.
         """
-        updated = {pod.code for pod in pods if pod.uid and not pod.outdated}
-        changes_code = any(pod.outdated and pod.code not in updated for pod in pods)
-        if not (updated and changes_code and _disrupts_ready_pod(step, pods)):
-            return ""
-        return self._unproven(pods)
+        if self._has_begun:
+            return
+        self._has_begun = True
+        self._earlier_exits = {_exit_id(pod, crash) for pod in pods for crash in pod.crashes}
+        self._earlier_evictions = frozenset(pod["metadata"]["uid"] for pod in self.discovery.evicted_pods())
+        self._old_uids = frozenset(pod.uid for pod in pods if pod.outdated)
+        if any(pod.needs_replacement for pod in pods):
+            # If only a volume or an edited image must be replaced, no existing Pod is the result of this rollout.
+            with_old_template = [pod for pod in pods if pod.outdated and not pod.changed_images]
+            self._old_pods_created_until = max(pod.created_at for pod in with_old_template or pods)
 
-    def wait(self, members: Collection[Member], operation: Operation) -> bool:
-        """Wait until the Pod of one of the `members` passes the check. Return whether that took any time. Read-only.
+    def record_replaced(self, pod: PodState) -> None:
+        """Record that the update has removed this Pod. Its successor must stay up to date."""
+        self._replaced_uids[pod.member] = pod.uid
 
-        Raises as `pending`, DeadlineExceededError, or the errors of `operation`.
+    def check(self, pods: Sequence[PodState]) -> None:
+        """Raise BlockedError if, during the update, a new Pod was evicted, was outdated again, or has restarted.
+
+        A Pod that is not Ready after a crash is left to `PodStartDeadline`, which knows why it cannot start.
+        """
+        self._check_successors(pods)
+        self._check_evictions()
+        self._check_exits(pod for pod in pods if pod.ready and self._is_new(pod))
+
+    def pending(self, step: RolloutStep, pods: Sequence[PodState], instance: ObservedInstance | None = None) -> str:
+        """Return what to wait for before `step` stops a server, switches over or ends the rollout, or "".
+
+        Sentinels have no `instance`. They hold no data, so `min_ready_s` does not apply to them.
+
+        Raises BlockedError like `check`, and for any other crash of a new Pod during the update.
+        """
+        if reason := self._await_restarted(pods):
+            return reason
+        if _is_code_mixed(pods) and disrupts_ready_pod(step, pods) and (reason := self._await(_Subject.CODE, pods)):
+            return reason
+        if instance is not None and self._gives_up_old_copy(step, pods, instance):
+            return self._await(_Subject.CONTAINERS, pods)
+        return ""
+
+    def wait(self, members: Collection[Member], operation: Operation, *, tries_code: bool = False) -> bool:
+        """Wait until the update may succeed with the Pods of `members`. Return whether that took any time.
+
+        With `tries_code`, one of them must also have proven the code, even if no Pod with other code is left. Raises
+        like `pending`, DeadlineExceededError, or the errors of `operation`.
         """
         reason = ""
-        for attempt, _ in enumerate(Poll("a Pod with the new code", self.deadline, SLOW_POLL_S)):
-            if not (reason := self._unproven(read_pod_states(self.discovery, members))):
+        for attempt, _ in enumerate(Poll("the new Pods to keep running", self.deadline, SLOW_POLL_S)):
+            pods = read_pod_states(self.discovery, members)
+            reason = self._await_restarted(pods)
+            if tries_code and not reason:
+                reason = self._await(_Subject.CODE, pods)
+            if not reason:
                 return attempt > 0
             operation.check_interrupted()
             operation.progress(reason)
-        raise DeadlineExceededError(f"timed out {reason}", remedy=f"Find the cause with `valkeyctl status`. {_REVERT}")
+        revert = " To revert, run `pulumi up` with the previous release." if tries_code else ""
+        raise DeadlineExceededError(f"timed out {reason}", remedy=f"Find the cause with `valkeyctl status`.{revert}")
 
-    def _unproven(self, pods: Sequence[PodState]) -> str:
-        updated = {pod.uid for pod in pods if not pod.outdated}
-        candidates = [pod for pod in self.discovery.pods() if pod["metadata"]["uid"] in updated]
-        if (canary := max(candidates, key=_stable_s, default=None)) is None:
-            return "waiting for a Pod with the new code"
-        name = canary["metadata"]["name"]
-        stable_s = _stable_s(canary)
-        required_s = _required_s(canary)
-        if stable_s >= required_s:
+    def _gives_up_old_copy(self, step: RolloutStep, pods: Sequence[PodState], instance: ObservedInstance) -> bool:
+        """Return whether a shard's data would depend on untried containers alone after the step.
+
+        The copy that a rollout keeps is normally the former primary, so that a new Pod also serves clients meanwhile.
+        If that server could not follow the new primary, the switchover waits instead.
+        """
+        if not self.min_ready_s or _Subject.CONTAINERS in self._proven:
+            return False
+        changes = ContainerChanges(self.discovery, pods, PendingWrites(), self.previous_revision)
+        given_up: list[PodState] = []
+        if isinstance(step, Replace):
+            given_up = last_old_pods(step, rollout_pods(pods))
+        elif isinstance(step, SwitchPrimaries):
+            for old, new in promotions_of_new_pods(step, rollout_pods(pods), instance):
+                has_same_format = has_one_minor_version(instance, old.member.shard) and not self.has_modules
+                if not (has_same_format and changes.can_follow(old, new)):
+                    given_up.append(old)
+        return any(map(changes.changes_containers, given_up))
+
+    def _await(self, subject: _Subject, pods: Sequence[PodState]) -> str:
+        """Return what to wait for until one up-to-date Pod has proven the `subject`, or ""."""
+        if subject in self._proven:
             return ""
-        self.crashes.check(pod for pod in pods if not pod.outdated)
-        self.deadline.record(name, Milestone.STAYED_READY, int(stable_s))
-        return f"waiting for Pod {name} to stay Ready for {required_s} s with the new code"
+        # A Pod that only awaits another volume has the new code.
+        candidates = [pod for pod in pods if not (pod.outdated if subject is _Subject.CODE else pod.needs_replacement)]
+        uids = {pod.uid for pod in candidates}
+        trials = [self._trial(subject, pod) for pod in self.discovery.pods() if pod["metadata"]["uid"] in uids]
+        if (longest := max(trials, key=lambda trial: trial.elapsed_s, default=None)) is None:
+            return "waiting for a Pod with the new template"
+        if reason := self._count_down(longest):
+            self._check_exits(candidates)
+        else:
+            self._proven.add(subject)
+        return reason
+
+    def _trial(self, subject: _Subject, pod: Object) -> _Trial:
+        name = name_of(pod)
+        if subject is _Subject.CODE:
+            required_s = liveness_timeout_s(pod)
+            return _Trial(
+                name, f"Pod {name} to stay Ready for {required_s} s with the new code", ready_s(pod), required_s
+            )
+        # Readiness does not count, because a replica that lags under load loses it without any fault of its template.
+        goal = f"the new Pod {name} to run for {self.min_ready_s} s (`rollout.minReadySeconds`)"
+        return _Trial(name, goal, running_s(pod), self.min_ready_s)
+
+    def _await_restarted(self, pods: Sequence[PodState]) -> str:
+        """Return what to wait for in the new Pods that crashed before the update, or "".
+
+        A repeated `pulumi up` thus fails again if the template is broken, and continues if it is not.
+        """
+        self.check(pods)
+        new_pods = [pod for pod in pods if self._is_new(pod)]
+        self._check_exits(new_pods)
+        for trial in _restart_trials(new_pods):
+            if reason := self._count_down(trial):
+                return reason
+        return ""
+
+    def _count_down(self, trial: _Trial) -> str:
+        """Return the progress line of a trial, or "" if it has passed. A longer run extends the deadline."""
+        remaining_s = trial.required_s - trial.elapsed_s
+        if remaining_s <= 0:
+            return ""
+        self.deadline.record((trial.pod, trial.goal), Milestone.STAYED_READY, int(trial.elapsed_s))
+        rounded_s = math.ceil(remaining_s / _COUNTDOWN_STEP_S) * _COUNTDOWN_STEP_S
+        return f"waiting for {trial.goal}: {min(rounded_s, trial.required_s)} s left"
+
+    def _check_exits(self, pods: Iterable[PodState]) -> None:
+        for pod in pods:
+            for crash in pod.crashes:
+                if _exit_id(pod, crash) not in self._earlier_exits:
+                    raise crash_error(pod, crash)
+
+    def _check_evictions(self) -> None:
+        """Raise for an evicted Pod, whose successor has no last exit. A Pod that a full node rejects has never run."""
+        for evicted in self.discovery.evicted_pods():
+            member = self.discovery.member_of(evicted)
+            is_earlier = evicted["metadata"]["uid"] in self._earlier_evictions
+            if member is None or is_earlier or not server_has_run(evicted["status"]):
+                continue
+            pod = pod_state_of(member, evicted, self._workload_of(evicted))
+            if self._is_new(pod):
+                raise eviction_error(pod, evicted["status"].get("message") or "")
+
+    def _check_successors(self, pods: Sequence[PodState]) -> None:
+        """Raise if the successor of a replaced Pod is outdated, because replacing it again might never end."""
+        outdated = {
+            pod.uid: pod for pod in pods if pod.outdated and self._replaced_uids.get(pod.member, pod.uid) != pod.uid
+        }
+        for manifest in self.discovery.pods() if outdated else ():
+            pod = outdated.get(manifest["metadata"]["uid"])
+            workload = self._workload_of(manifest) if pod else None
+            # Until the controller has observed a template, even a Pod that it has created from it seems outdated.
+            if pod and workload and is_observed(workload) and pod_state_of(pod.member, manifest, workload).outdated:
+                raise outdated_again_error(pod, manifest, workload)
+
+    def _workload_of(self, pod: Object) -> Object | None:
+        identity = identity_of(pod)
+        return next(
+            (item for item in self.discovery.workloads() if identity and name_of(item) == identity.workload), None
+        )
+
+    def _is_new(self, pod: PodState) -> bool:
+        """Return whether this rollout has created the Pod, also in an earlier update that did not finish."""
+        # A Pod that was resized in place is up to date, but not new.
+        if not pod.exists or pod.outdated or pod.uid in self._old_uids:
+            return False
+        has_untried_template = self.previous_revision not in ("", pod.revision)
+        # The revision covers neither a Pulumi transform nor a volume. The Pods that a revert keeps are the older ones.
+        follows_old_pods = self._old_pods_created_until is not None and pod.created_at > self._old_pods_created_until
+        return has_untried_template or follows_old_pods
 
 
-def migration_waits_for_code(session: ClusterSession, pods: Sequence[PodState]) -> bool:
-    """Return whether slots migrate only after the rollout, because it changes the agent or the scripts. Pure.
-
-    Every Pod of an added shard has the new code, which could restart them all. A scale-in fills only old shards.
-    """
-    changes_code = any(pod.uid and pod.code != session.desired.code_version for pod in pods)
-    return changes_code and not session.spec.leaving_shards
+def _is_code_mixed(pods: Sequence[PodState]) -> bool:
+    """Return whether an up-to-date Pod has another agent or other scripts than an outdated one."""
+    updated = {pod.code for pod in pods if pod.uid and not pod.outdated}
+    return bool(updated) and any(pod.outdated and pod.code not in updated for pod in pods)
 
 
-def _disrupts_ready_pod(step: RolloutStep, pods: Sequence[PodState]) -> bool:
-    """Return whether the step puts a working Pod at risk. Replacing another Pod may be what the canary needs."""
-    if isinstance(step, Replace):
-        return any(pod.ready for pod in pods if pod.member in step.members)
-    return isinstance(step, SwitchPrimaries) and any(pod.ready for pod in pods if pod.outdated)
+def _restart_trials(pods: Iterable[PodState]) -> Iterator[_Trial]:
+    for pod in pods:
+        for crash in pod.crashes:
+            required_s = required_uptime_s(crash)
+            goal = (
+                f"container {crash.container} of Pod {pod.pod} to run for {required_s} s, "
+                f"because it {crash.description}"
+            )
+            yield _Trial(pod.pod, goal, age_s(crash.running_since), required_s)
 
 
-def _stable_s(pod: Object) -> float:
-    """Return the seconds for which the Pod has been Ready without a restart of a core container."""
-    ready: Object = next((item for item in pod["status"].get("conditions") or () if item["type"] == "Ready"), {})
-    if ready.get("status") != "True":
-        return 0.0
-    statuses = _core(pod["status"], "initContainerStatuses", "containerStatuses")
-    started_at = [status["state"].get("running", {}).get("startedAt") for status in statuses]
-    return min(map(age_s, (ready.get("lastTransitionTime"), *started_at)))
-
-
-def _required_s(pod: Object) -> int:
-    """Return the seconds within which a liveness probe that always fails has visibly restarted its container."""
-    containers = _core(pod["spec"], "initContainers", "containers")
-    probes = [container["livenessProbe"] for container in containers if "livenessProbe" in container]
-    return _MARGIN_S + max(map(_time_to_fail_s, probes), default=0)
-
-
-def _time_to_fail_s(probe: Object) -> int:
-    last_start_s = probe.get("initialDelaySeconds", 0) + probe["periodSeconds"] * probe["failureThreshold"]
-    return last_start_s + probe["timeoutSeconds"]
-
-
-def _core(parent: Object, *lists: str) -> list[Object]:
-    return [item for name in lists for item in parent.get(name) or () if item["name"] in CORE_CONTAINERS]
+def _exit_id(pod: PodState, crash: Crash) -> tuple[str, str, str]:
+    return pod.uid, crash.container, crash.finished_at

@@ -30,7 +30,7 @@ from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.pods.repair import label_temporary_pods
 from valkeyctl.operations.steps.pods.watch import PodStartDeadline, has_failing_sidecar
 from valkeyctl.operations.steps.progress import TIMEOUT_REMEDY, ProgressReporter
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
+from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.temporary_replicas import RoomWatch
 from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 
@@ -174,7 +174,7 @@ class PodReplacer:
     operation: Operation
     reporter: ProgressReporter
     start_deadline: PodStartDeadline
-    crashes: CrashWatch
+    canary: Canary
     pods: Sequence[PodState] = ()
     _refreshed_at: float = field(default=float("-inf"))
     _config_changed_at: str = ""
@@ -257,13 +257,12 @@ class PodReplacer:
         """Check the Pods during a reconcile pass, and remove those that are stranded on a lost node.
 
         The Pod state is polled while a Pod is outdated or a member is missing, because a Pod that fails on old settings
-        reports CrashLoopBackOff only between restarts. Raises BlockedError if a new Pod has crashed, NoRoomError if the
+        reports CrashLoopBackOff only between restarts. Raises BlockedError if a new Pod has failed, NoRoomError if the
         extra copies must go, or KubeError.
         """
         if members_missing or self.outdated:
             self.refresh(if_older_than_s=_POD_CACHE_S)
-        # Pods that keep crashing may never be healthy all at once. `PodStartDeadline` reports one that cannot start.
-        self.crashes.check(pod for pod in self.crashes.new_pods(self.pods) if pod.ready)
+        self.canary.check(self.pods)  # Pods that keep crashing may never be healthy all at once.
         self.replace_stranded(instance)
         if instance.extra_copies:
             self.room.check_syncs(self.reporter.deadline.failing_syncs, instance, rollout_pods(self.pods))
@@ -322,6 +321,7 @@ class PodReplacer:
             if not self._remove(pod, step, is_first=not removed):
                 break
             removed.append(member)
+            self.canary.record_replaced(pod)
             if step.loses_data:
                 self.operation.warn(f"DATA LOSS: Pod {pod.pod} had the only copy of its data; `allowDataLoss` is set")
             self.operation.record_step(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))

@@ -44,7 +44,6 @@ from valkeyctl.operations.plan.rollout_model import (
 )
 from valkeyctl.operations.steps.pods.watch import SidecarWatch
 from valkeyctl.operations.steps.primary.switchover import GroupLoop
-from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.evict import EVICTION_RETRY_S, PodReplacer
 
 SpecT = TypeVar("SpecT")
@@ -66,7 +65,6 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         self._options = options
         self._extra = replacer.session.desired.extra_members
         self._sidecars = SidecarWatch()
-        self._canary = Canary(replacer.discovery, replacer.reporter.deadline, replacer.crashes)
 
     def run(self) -> ViewT:
         """Replace Pods until none is outdated, and return the final observed state. Idempotent and resumable.
@@ -130,10 +128,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         if disrupts and (reason := self._sidecars.pending(replacer.pods)):
             replacer.operation.progress(reason)
             return Await(reason)
-        if disrupts and (reason := replacer.crashes.pending(replacer.pods)):
-            replacer.operation.progress(reason)
-            return Await(reason, SLOW_POLL_S)
-        if disrupts and (reason := self._canary.pending(step, replacer.pods)):
+        if disrupts and (reason := replacer.canary.pending(step, replacer.pods, instance)):
             replacer.operation.progress(reason)
             return Await(reason, SLOW_POLL_S)
         if disrupts and (reason := self._pending_failover()):

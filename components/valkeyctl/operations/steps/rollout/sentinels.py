@@ -54,7 +54,6 @@ from valkeyctl.operations.steps.pods.repair import restore_selector_labels
 from valkeyctl.operations.steps.pods.watch import PodStartDeadline, SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.steps.progress import TIMEOUT_REMEDY, PulumiOperation
 from valkeyctl.operations.steps.rollout.canary import Canary
-from valkeyctl.operations.steps.rollout.crashes import CrashWatch
 from valkeyctl.operations.steps.rollout.evict import Evictor, StrandedPodRemover, describe_replacement, is_refused_by
 from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 
@@ -228,9 +227,8 @@ def _roll_out(sentinels: SentinelSet, engine: Engine, previous_revision: str) ->
     evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name, engine)
     with sentinels.connect() as connections:
         deadline = Deadline.after(sentinels.timeout_s)
-        _SentinelRollout(
-            sentinels, connections, evictor, engine, deadline, CrashWatch(deadline, previous_revision)
-        ).run()
+        canary = Canary(discovery, deadline, previous_revision)
+        _SentinelRollout(sentinels, connections, evictor, engine, deadline, canary).run()
     CodeStore(discovery.api, discovery.namespace, discovery.set_name, [sentinels.ref.owner]).delete_unused(engine)
 
 
@@ -243,14 +241,13 @@ class _SentinelRollout:
     evictor: Evictor
     engine: Engine
     deadline: Deadline
-    crashes: CrashWatch
+    canary: Canary
     _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
     _sidecars: SidecarWatch = field(default_factory=SidecarWatch)
     _unhealthy_since: dict[str, float] = field(default_factory=dict[str, float])
     _ignored_names: frozenset[str] = frozenset()
 
     def run(self) -> None:
-        canary = Canary(self.sentinels.discovery, self.deadline, self.crashes)
         dns = DnsExpiry(self.deadline)
         stranded = StrandedPodRemover(self.sentinels.discovery.api, self.engine)
         is_due = True
@@ -277,7 +274,7 @@ class _SentinelRollout:
                 return
             elif isinstance(step, Await):
                 self._report_wait(step.reason, pods)
-            elif reason := canary.pending(step, pods) or dns.pending(_needed_by_clients(step, pods)):
+            elif reason := dns.pending(_needed_by_clients(step, pods)):
                 self._report_wait(reason, pods)
             elif rejecting := self.connections.servers_rejecting_password():
                 self._report_wait(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password", pods)
@@ -297,11 +294,12 @@ class _SentinelRollout:
 
     def _pending_new_pods(self, step: SentinelStep, pods: Sequence[PodState], responding: Collection[Member]) -> str:
         """Return what to wait for in the new Pods before `step`, or "". Raises BlockedError if one has failed."""
-        self.crashes.begin(pods)
+        self.canary.begin(pods)
+        self.canary.check(pods)
         if reason := self._sidecars.pending([pod for pod in pods if pod.member in responding]):
             return reason
         stops_sentinel = isinstance(step, Replace) and not step.not_running
-        return self.crashes.pending(pods) if stops_sentinel or isinstance(step, Finished) else ""
+        return self.canary.pending(step, pods) if stops_sentinel or isinstance(step, Finished) else ""
 
     def _record_starts(self, pods: Sequence[PodState], reports: Mapping[Member, Monitored]) -> None:
         """Count each responding Sentinel as progress. Raises BlockedError if another one's Pod cannot start."""
@@ -337,6 +335,7 @@ class _SentinelRollout:
             if not self.evictor.remove(pod, step, deadline=self.deadline.at, may_bypass=may_bypass):
                 return  # Retry only after observing the other Sentinels again, because one may fail in the meantime.
             self.engine.info(describe_replacement(pod, step))
+            self.canary.record_replaced(pod)
             self.sentinels.volumes.after_removal(pod, may_hold_data=False)
         self._start_deadline.reset(step.members)
         self.deadline.record_replaced(step.members)
