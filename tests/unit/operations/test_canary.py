@@ -2,13 +2,15 @@
 
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from tests.unit.kube.pod_builders import in_seconds, terminating
 from tests.unit.operations.templated_pods import DAY_S, VARIABLE, Object, Servers, Shard, template
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.labels import CODE_ANNOTATION
 from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.kube.pods.workloads import ChangedImage, revision_of
@@ -115,6 +117,17 @@ def test_only_the_last_old_pod_waits_and_only_once() -> None:
     assert pending(shard, canary=canary) == ""
     shard.create(1, 0)  # A drain has replaced the Pod that proved the template.
     assert pending(shard, canary=canary) == ""
+
+
+def test_update_does_not_succeed_early_if_a_drain_takes_the_last_old_pod() -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE))
+    canary = shard.begin()
+    assert pending(shard, canary=canary)
+    shard.create(0, 0)
+    with pytest.raises(ReconcileInterruptedError):
+        canary.wait(shard.members, Mock(check_interrupted=Mock(side_effect=ReconcileInterruptedError("still waiting"))))
+    shard.create(2, 60)
+    assert not canary.wait(shard.members, SILENT)
 
 
 def test_wait_is_off_with_zero_and_for_an_only_member() -> None:

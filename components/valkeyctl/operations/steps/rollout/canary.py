@@ -89,6 +89,7 @@ class Canary:
     _earlier_exits: set[tuple[str, str, str]] = field(default_factory=set[tuple[str, str, str]])
     _earlier_evictions: frozenset[str] = frozenset()
     _replaced_uids: dict[Member, str] = field(default_factory=dict[Member, str])
+    _awaited: set[_Subject] = field(default_factory=set[_Subject])
     _proven: set[_Subject] = field(default_factory=set[_Subject])
 
     def begin(self, pods: Sequence[PodState]) -> None:
@@ -138,15 +139,17 @@ class Canary:
     def wait(self, members: Collection[Member], operation: Operation, *, tries_code: bool = False) -> bool:
         """Wait until the update may succeed with the Pods of `members`. Return whether that took any time.
 
-        With `tries_code`, one of them must also have proven the code, even if no Pod with other code is left. Raises
-        like `pending`, DeadlineExceededError, or the errors of `operation`.
+        A wait that has begun continues, even if a drain has taken the last old Pod. With `tries_code`, one Pod must
+        prove the code in any case. Raises like `pending`, DeadlineExceededError, or the errors of `operation`.
         """
+        if tries_code:
+            self._awaited.add(_Subject.CODE)
         reason = ""
         for attempt, _ in enumerate(Poll("the new Pods to keep running", self.deadline, SLOW_POLL_S)):
             pods = read_pod_states(self.discovery, members)
             reason = self._await_restarted(pods)
-            if tries_code and not reason:
-                reason = self._await(_Subject.CODE, pods)
+            for subject in self._awaited:
+                reason = reason or self._await(subject, pods)
             if not reason:
                 return attempt > 0
             operation.check_interrupted()
@@ -177,6 +180,7 @@ class Canary:
         """Return what to wait for until one up-to-date Pod has proven the `subject`, or ""."""
         if subject in self._proven:
             return ""
+        self._awaited.add(subject)
         # A Pod that only awaits another volume has the new code.
         candidates = [pod for pod in pods if not (pod.outdated if subject is _Subject.CODE else pod.needs_replacement)]
         uids = {pod.uid for pod in candidates}
