@@ -58,6 +58,12 @@ def is_claim_of(ref: ObjectRef, workloads: Collection[str]) -> bool:
 
 def find_objects(api: Api, namespace: str, wanted: Collection[ObjectRef]) -> dict[ObjectRef, Object]:
     """Return the metadata of the wanted objects that exist. Lists each kind once, in parallel."""
+    names = set(wanted)
+    return {ref: item for ref, item in list_kinds(api, namespace, wanted).items() if ref in names}
+
+
+def list_kinds(api: Api, namespace: str, wanted: Collection[ObjectRef]) -> dict[ObjectRef, Object]:
+    """Return the metadata of all objects in the namespace that have the kind of a wanted one."""
     kinds = sorted({(ref.api_version, ref.kind) for ref in wanted})
 
     def list_kind(kind: tuple[str, str]) -> dict[ObjectRef, Object]:
@@ -69,20 +75,20 @@ def find_objects(api: Api, namespace: str, wanted: Collection[ObjectRef]) -> dic
 
     with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
         by_kind = list(pool.map(list_kind, kinds))
-    names = set(wanted)
-    return {ref: item for found in by_kind for ref, item in found.items() if ref in names}
+    return {ref: item for found in by_kind for ref, item in found.items()}
 
 
 def check_ownership(
-    api: Api, namespace: str, wanted: Collection[ObjectRef], owners: Collection[str]
+    listed: Mapping[ObjectRef, Object], namespace: str, wanted: Collection[ObjectRef], owners: Collection[str]
 ) -> Mapping[ObjectRef, Object]:
-    """Check that no wanted object belongs to another owner, and return those that exist. Read-only.
+    """Check that no wanted object belongs to another owner, and return those that are in `listed`. Pure.
 
     Raises OwnershipError, listing the objects that belong to none of `owners`.
 
     Without this check, server-side apply would silently adopt them.
     """
-    found = find_objects(api, namespace, wanted)
+    names = set(wanted)
+    found = {ref: item for ref, item in listed.items() if ref in names}
     conflicts = foreign_objects(found, owners)
     if not conflicts:
         return found

@@ -6,11 +6,13 @@ them. The Service would keep leading to every Pod that the selector has matched 
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.endpointslices import list_slices, slice_path
-from valkeyctl.kube.labels import MANAGED_LABEL, SERVICE_LABEL
+from valkeyctl.kube.labels import MANAGED_LABEL, SERVICE_LABEL, primary_service_name, replicas_service_name
 from valkeyctl.kube.managed_fields import manual_changes
 
 #: The controllers that derive slices from a selector, and from an Endpoints object. Other writers are left alone.
@@ -18,40 +20,58 @@ _CONTROLLERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-contr
 
 
 def find_stray_slices(api: Api, namespace: str, instance: str) -> dict[str, list[str]]:
-    """Return the names of the stray EndpointSlices by Service. Raises KubeError.
+    """Return the names of the stray EndpointSlices by Service, for those that have no selector. Raises KubeError."""
+    derived = derived_slices(list_slices(api, namespace, instance), instance)
+    return {service: names for service, names in derived.items() if _with_selector(api, namespace, service) is None}
 
-    That includes the slices of a selector that the next update removes, but not those of one that a transformation
-    declares or ignores.
+
+def derived_slices(slices: Iterable[Object], instance: str) -> dict[str, list[str]]:
+    """Return the names of the `slices` that Kubernetes has written for `-rw` or `-ro`, by Service. Pure.
+
+    The metadata of each slice suffices.
     """
+    services = (primary_service_name(instance), replicas_service_name(instance))
     by_service: dict[str, list[str]] = {}
-    for item in list_slices(api, namespace, instance):
-        labels = item["metadata"]["labels"]
-        if labels.get(MANAGED_LABEL) in _CONTROLLERS:
+    for item in slices:
+        labels = item["metadata"].get("labels") or {}
+        if labels.get(MANAGED_LABEL) in _CONTROLLERS and labels.get(SERVICE_LABEL) in services:
             by_service.setdefault(labels[SERVICE_LABEL], []).append(item["metadata"]["name"])
-    return {service: names for service, names in by_service.items() if not _keeps_selector(api, namespace, service)}
+    return by_service
 
 
-def delete_stray_endpoints(api: Api, namespace: str, instance: str) -> list[str]:
-    """Delete the stray EndpointSlices and Endpoints, and return their Services. Idempotent. Raises KubeError."""
-    stray = find_stray_slices(api, namespace, instance)
-    for service, names in stray.items():
-        # The Endpoints come first, because Kubernetes would mirror them again.
-        try:
-            api.delete(path_of("v1", "endpoints", namespace, service))
-        except ApiForbiddenError as error:
-            error.remedy = (
-                "Grant the deployer `delete` on `endpoints`, and run `pulumi up` again. Or run: "
-                f"kubectl -n {namespace} delete --ignore-not-found endpoints/{service} "
-                + " ".join(f"endpointslice/{name}" for name in names)
-            )
-            raise
-        for name in names:
-            api.delete(slice_path(namespace, name))
-    return list(stray)
+def keeps_selector(api: Api, namespace: str, service: str, ignored: Sequence[str]) -> bool:
+    """Return whether a Service has a selector that a transformation declares or ignores. Raises KubeError.
 
-
-def _keeps_selector(api: Api, namespace: str, service: str) -> bool:
-    found = api.find(path_of("v1", "services", namespace, service))
-    if found is None or not found["spec"].get("selector"):
+    `ignored` is as for `manual_changes`.
+    """
+    found = _with_selector(api, namespace, service)
+    if found is None:
         return False
-    return not any(change.is_within("spec", "selector") for change in manual_changes(found))
+    return not any(change.is_within("spec", "selector") for change in manual_changes(found, ignored))
+
+
+def delete_stray_endpoints(api: Api, namespace: str, service: str, slices: Sequence[str]) -> None:
+    """Delete the Endpoints of a Service that has no selector, and the named slices. Idempotent. Raises KubeError."""
+    # The Endpoints come first, because Kubernetes would mirror them again.
+    try:
+        api.delete(path_of("v1", "endpoints", namespace, service))
+    except ApiForbiddenError as error:
+        error.remedy = (
+            "Grant the deployer `delete` on `endpoints`, and run `pulumi up` again. "
+            f"Or run: {delete_command(namespace, service, slices)}"
+        )
+        raise
+    for name in slices:
+        api.delete(slice_path(namespace, name))
+
+
+def delete_command(namespace: str, service: str, slices: Sequence[str]) -> str:
+    """Return the kubectl command that does what `delete_stray_endpoints` does."""
+    targets = " ".join(f"endpointslice/{name}" for name in slices)
+    return f"kubectl -n {namespace} delete --ignore-not-found endpoints/{service} {targets}"
+
+
+def _with_selector(api: Api, namespace: str, service: str) -> Object | None:
+    """Return the Service if it exists and has a selector."""
+    found = api.find(path_of("v1", "services", namespace, service))
+    return found if found is not None and found["spec"].get("selector") else None

@@ -60,6 +60,11 @@ def persistent_connection(name: str) -> str:
     return f"kept:{name}"
 
 
+def new_connections(name: str) -> str:
+    """Return a `host` value like `service`, for a writer that opens a new connection for each write."""
+    return f"new:{name}"
+
+
 def sentinels(name: str, monitored: str) -> str:
     """Return the `host` value for the primary that the Sentinels behind Service `name` monitor as `monitored`."""
     return f"sentinel:{name}/{monitored}"

@@ -5,6 +5,7 @@ HOST is one of:
   minimal:NAME: the same, for `record` with a `MinimalClusterClient`.
   one:NAME: a Service or Pod address of a standalone server.
   kept:NAME: the same, but `record` keeps its connection after an error reply.
+  new:NAME: the same, but `record` opens a new connection for each write.
   sentinel:SERVICE/NAME: the primary that the Sentinels behind SERVICE monitor as NAME.
 
 Commands (`python client.py COMMAND ...`):
@@ -289,6 +290,8 @@ def record(
             if number != first and now - last > 4 * TICK_S:
                 gaps.append((last, now))
             last, recovered = now, stopping
+            if host.startswith("new:"):
+                client.connection_pool.disconnect()
             number += 1
             time.sleep(every_ms / 1000)
     # Count the gap of a writer that is still blocked when it is stopped.

@@ -34,9 +34,14 @@ def create_account(kube: Kube, namespace: str, name: str, role: Object) -> str:
     return kube.request("POST", path, {"spec": {"expirationSeconds": 7200}})["status"]["token"]
 
 
-def write_deployer_kubeconfig(kube: Kube, namespace: str, file: Path) -> None:
-    """Bind the documented Role to a new ServiceAccount in `namespace`, and write a kubeconfig with its token."""
-    token = create_account(kube, namespace, DEPLOYER, documented_role())
+def write_deployer_kubeconfig(kube: Kube, namespace: str, file: Path, *, without: str = "") -> None:
+    """Bind the documented Role to a new ServiceAccount in `namespace`, and write a kubeconfig with its token.
+
+    `without` is a resource whose rule is left out.
+    """
+    role = documented_role()
+    role["rules"] = [rule for rule in role["rules"] if rule["resources"] != [without]]
+    token = create_account(kube, namespace, DEPLOYER, role)
     kubeconfig = yaml.safe_load(Path(kube.kubeconfig).read_text())
     for user in kubeconfig["users"]:
         user["user"] = {"token": token}

@@ -11,9 +11,11 @@ from typing import Any
 import pytest
 
 from tests.e2e.harness import manual_edits, replication
+from tests.e2e.harness.client import new_connections
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import Stack
+from tests.e2e.harness.rbac import write_deployer_kubeconfig
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.harness.webhook import patching_pods
 
@@ -29,6 +31,9 @@ SPECS = {
 }
 WORKLOADS = {"apiGroups": ["apps"], "operations": ["CREATE", "UPDATE"], "resources": ["statefulsets"]}
 ROLLOUT = re.compile("stages?:|replace Pods|may be replaced|replace Sentinels|rolling update")
+SWITCHOVER = re.compile(r"^s0-\d: switch over to ", re.MULTILINE)
+#: A connection that opens during a switchover can reach the old primary.
+MAX_FAILURES_PER_SWITCHOVER = 2
 #: The team declares one field, and keeps two by `ignore_changes`. Only the engine sees the options of `keep_budget`.
 TRANSFORMATION = """
 import pulumi
@@ -216,6 +221,61 @@ def test_changes_that_hide_their_field_manager_are_reverted(stack: Stack, kube: 
     assert pod_uids(kube, stack) == before
     assert reported(stack) == []
     stack.run("preview", "--expect-no-changes")
+
+
+def select_primary(kube: Kube, stack: Stack) -> None:
+    """Give `cache-rw` the selector with which `kubectl port-forward` works, and wait for its endpoints."""
+    selector = {manual_edits.SELECTOR_LABEL: "cache", "valkeyctl/role": "primary"}
+    patch(kube, stack, "service/cache-rw", {"spec": {"selector": selector}})
+    eventually(
+        "the selector has endpoints",
+        lambda: "endpoints of the selector" in manual_edits.remaining_edits(kube, stack.namespace, "cache"),
+        timeout_s=TIMEOUT_S,
+    )
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"restart": "once", "replicas": 2, "primary": 2}, {"replicas": 1, "primary": None}],
+    ids=["rollout", "scale-in"],
+)
+def test_endpoints_of_a_selector_are_gone_before_a_switchover(
+    stack: Stack, kube: Kube, module_sandbox: Sandbox, changes: dict[str, Any]
+) -> None:
+    """`PrimaryAssignment` switches over for the rollout, and `Preflight` for the scale-in."""
+    client = replication.client_of(module_sandbox, stack, instance="cache")
+    select_primary(kube, stack)
+    stack.merge("cache", **changes)
+    try:
+        with client.writing(new_connections("cache-rw"), every_ms=50) as record:
+            update = stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    finally:
+        client.remove()
+
+    lines = update.log.diagnostics()
+    switchovers = len(SWITCHOVER.findall(lines))
+    assert switchovers, lines
+    assert not SWITCHOVER.search(lines[: lines.index("deleted the endpoints of an added selector")]), lines
+    assert sum((record.errors or {}).values()) <= MAX_FAILURES_PER_SWITCHOVER * switchovers, record.errors
+    assert manual_edits.remaining_edits(kube, stack.namespace, "cache") == []
+
+
+def test_selector_is_refused_if_the_deployer_may_not_delete_endpoints(
+    stack: Stack, kube: Kube, module_sandbox: Sandbox
+) -> None:
+    kubeconfig = module_sandbox.folder / "kubeconfig"
+    write_deployer_kubeconfig(kube, stack.namespace, kubeconfig, without="endpoints")
+    stack.run("preview", "--expect-no-changes", KUBECONFIG=str(kubeconfig))
+
+    select_primary(kube, stack)
+    before = read(kube, stack, "services", "cache-rw")
+    for command in (["preview"], ["up", "--yes", "--skip-preview"]):
+        refused = stack.run(*command, expect=-1, KUBECONFIG=str(kubeconfig))
+        assert "`delete` on `endpoints`" in refused.log.diagnostics()
+    assert read(kube, stack, "services", "cache-rw") == before
+
+    stack.up()
+    assert manual_edits.remaining_edits(kube, stack.namespace, "cache") == []
 
 
 def test_only_the_pod_that_has_an_addition_is_replaced(stack: Stack, kube: Kube) -> None:

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, OwnershipError, SecretMissingError
 from valkeyctl.kube.events import EventRecorder, record_event
-from valkeyctl.kube.ownership import ObjectRef, check_ownership, delete_owned, foreign_objects
+from valkeyctl.kube.ownership import ObjectRef, check_ownership, delete_owned, foreign_objects, list_kinds
 from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState
 from valkeyctl.kube.records.status import (
     InstanceStatus,
@@ -261,7 +261,7 @@ def test_ownership_error_lists_objects_and_fix_without_writing(api: Api, fake: F
         ObjectRef("apps/v1", "StatefulSet", "sessions-s1"),
     ]
     with pytest.raises(OwnershipError) as raised:
-        check_ownership(api, "valkey", wanted, [OWNER])
+        check_ownership(list_kinds(api, "valkey", wanted), "valkey", wanted, [OWNER])
     message = str(raised.value)
     assert "ConfigMap sessions-config (no owner)" in message
     assert f"StatefulSet sessions-s1 (owned by {OTHER})" in message

@@ -17,7 +17,7 @@ from valkeyctl.kube.endpointslices import slice_path
 from valkeyctl.kube.labels import INSTANCE_LABEL, MANAGED_LABEL, NAME_LABEL, OWNER_ANNOTATION, SERVICE_LABEL
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
-from valkeyctl.kube.stray_endpoints import delete_stray_endpoints
+from valkeyctl.kube.stray_endpoints import delete_stray_endpoints, find_stray_slices
 from valkeyctl.operations.inputs.templates import PlannedTemplate
 from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.steps.manual_changes import plan_reverts, release_changed_fields
@@ -80,17 +80,20 @@ def test_endpoints_of_a_removed_selector_are_deleted(fake: FakeApi, api: Api) ->
         fake.put(slice_path("valkey", name), {"metadata": metadata})
     fake.put(f"{ENDPOINTS}/sessions-rw", {"metadata": {"name": "sessions-rw"}})
     put_service(fake, "sessions-rw", selector=ALL_MEMBERS)
-    assert delete_stray_endpoints(api, "valkey", "sessions") == [], "the team keeps its selector"
+    assert find_stray_slices(api, "valkey", "sessions") == {}, "the team keeps its selector"
+    put_service(fake, "sessions-rw", SELECTOR, selector=ALL_MEMBERS)
+    assert find_stray_slices(api, "valkey", "sessions") == {}, "`Preflight` deletes them with the selector"
 
     put_service(fake, "sessions-rw")
     assert [one.reason for one in change_conditions(api, "valkey", "sessions", OWNER)] == [WRONG_ENDPOINTS]
     fake.fault = lambda method, _path: 403 if method == "DELETE" else None
     with pytest.raises(ApiForbiddenError) as raised:
-        delete_stray_endpoints(api, "valkey", "sessions")
+        delete_stray_endpoints(api, "valkey", "sessions-rw", ["stray"])
     assert "endpoints/sessions-rw endpointslice/stray" in raised.value.remedy
 
     fake.fault = lambda _method, _path: None
-    assert delete_stray_endpoints(api, "valkey", "sessions") == ["sessions-rw"]
+    assert find_stray_slices(api, "valkey", "sessions") == {"sessions-rw": ["stray"]}
+    delete_stray_endpoints(api, "valkey", "sessions-rw", ["stray"])
     assert set(fake.objects) == {slice_path("valkey", "own"), slice_path("valkey", "mesh"), f"{SERVICES}/sessions-rw"}
 
 

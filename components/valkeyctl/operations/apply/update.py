@@ -21,7 +21,7 @@ from valkeyctl.kube.records.status import (
     read_status,
     write_finished,
 )
-from valkeyctl.kube.stray_endpoints import delete_stray_endpoints
+from valkeyctl.kube.stray_endpoints import delete_stray_endpoints, find_stray_slices
 from valkeyctl.operations.apply.completion import Completion
 from valkeyctl.operations.apply.fallback import check_fallback, was_foreseen
 from valkeyctl.operations.apply.pause import complete_pause
@@ -97,6 +97,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     topology = await_external_addresses(topology, api, engine, deadline)
     with _lock_instance(desired, api, engine, deadline, formed=formed) as context:
         status_before = context.previous  # The stages overwrite that attribute.
+        _delete_stray_endpoints(desired, context)
         if desired.paused:
             outputs = complete_pause(topology, context)
         else:
@@ -331,6 +332,15 @@ def _lock_instance(
         )
 
 
+def _delete_stray_endpoints(desired: AssignmentInputs, context: UpdateContext) -> None:
+    """Delete the endpoints of a selector that `Preflight` has not removed. They would not follow a switchover."""
+    if desired.architecture == CLUSTER:
+        return
+    for service, slices in find_stray_slices(context.api, desired.namespace, desired.instance).items():
+        delete_stray_endpoints(context.api, desired.namespace, service, slices)
+        context.engine.info(f"deleted the endpoints of an added selector from Service {service}")
+
+
 def _prepare(desired: AssignmentInputs, context: UpdateContext) -> None:
     """Repair the agents' tokens and the workloads' managed fields, and begin a change of password Secrets."""
     if context.formed and (replaced := replace_rejected_tokens(context.discovery, context)):
@@ -341,14 +351,11 @@ def _prepare(desired: AssignmentInputs, context: UpdateContext) -> None:
 
 
 def _finish(desired: AssignmentInputs, context: UpdateContext) -> None:
-    """Record that the update is complete, and give up the previous passwords, node ports and endpoints."""
+    """Record that the update is complete, and give up the previous passwords and node ports."""
     secret_switch.finish(desired, context.api, context.engine)
     write_finished(context.api, desired.namespace, desired.instance)
     # Only now have the members stopped redirecting clients to these ports.
     release_node_ports(desired, context.api)
-    if desired.architecture != CLUSTER:
-        for service in delete_stray_endpoints(context.api, desired.namespace, desired.instance):
-            context.engine.info(f"deleted the endpoints of an added selector from Service {service}")
 
 
 def _delete_unused_code(desired: AssignmentInputs, api: Api, engine: Engine) -> None:

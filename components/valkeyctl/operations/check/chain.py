@@ -30,6 +30,7 @@ from valkeyctl.operations.check import (
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.session import reading_once
 from valkeyctl.operations.observe.temporary_replicas import has_leftover_copies
+from valkeyctl.operations.steps import added_selector
 from valkeyctl.operations.steps.auth import secret_distribution, secret_switch
 from valkeyctl.operations.steps.manual_changes import plan_reverts
 
@@ -94,6 +95,7 @@ SAFETY_CHECKS = (
     Check(checks.check_user_secrets, CHECK | CREATE | UPDATE),
     Check(checks.warn_of_newlines, CHECK, needs_servers=True),
     Check(secret_distribution.check, CHECK | CREATE | UPDATE),
+    Check(added_selector.check, CHECK),
     Check(storage.warn_of_missing_classes, CHECK),
     Check(pod_templates.check_pod_templates, CHECK),
     Check(pod_templates.require_priority_classes, CREATE | UPDATE),

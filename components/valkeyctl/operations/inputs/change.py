@@ -18,7 +18,7 @@ from valkeyctl.kube.labels import (
     replicas_service_name,
     status_name,
 )
-from valkeyctl.kube.ownership import ObjectRef, check_ownership
+from valkeyctl.kube.ownership import ObjectRef, check_ownership, list_kinds
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.records.storage import storage_from
@@ -134,6 +134,15 @@ class Change:
     @cached_property
     def found(self) -> Mapping[ObjectRef, Object]:
         """The metadata of the instance's existing objects. Raises OwnershipError if any has another owner."""
+        return check_ownership(self.listed, self.new.namespace, self._wanted, self.new.owners)
+
+    @cached_property
+    def listed(self) -> Mapping[ObjectRef, Object]:
+        """The metadata of all objects in the namespace that are of the same kinds as the instance's."""
+        return list_kinds(self.new.api, self.new.namespace, self._wanted)
+
+    @property
+    def _wanted(self) -> list[ObjectRef]:
         new = self.new
         name = self.new.instance
         wanted = list(self.new.objects)
@@ -145,7 +154,7 @@ class Change:
             wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", primary_lease_name(name)))
             services = primary_service_name(name), replicas_service_name(name)
             wanted += [ObjectRef("discovery.k8s.io/v1", "EndpointSlice", service) for service in services]
-        return check_ownership(new.api, new.namespace, wanted, new.owners)
+        return wanted
 
     @cached_property
     def running(self) -> Sequence[Object]:

@@ -9,6 +9,7 @@ from valkeyctl.operations.apply.preparation import objects
 from valkeyctl.operations.apply.preparation.trial import run_trials
 from valkeyctl.operations.check.immutable import refuse_topology_change
 from valkeyctl.operations.inputs.change import Change
+from valkeyctl.operations.steps import added_selector
 from valkeyctl.operations.steps.auth import secret_distribution
 from valkeyctl.operations.steps.config.dry_run import dry_run_config, dry_run_sentinel_image
 from valkeyctl.operations.steps.manual_changes import release_changed_fields
@@ -52,6 +53,7 @@ def prepare_update(change: Change) -> None:
 
     if change.new.has_servers:
         objects.ensure_shared_objects(change)
+        added_selector.remove(change)  # Before the first switchover.
         prepare_scale_in(change)
     # Mark the PVCs after the slow steps. If the update is killed before Pulumi has saved this resource, a revert shows
     # no change, and would leave the marks in place.
