@@ -3,44 +3,147 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
+from contextlib import closing
+from typing import cast
 
-from tests.agent.group_pods import FIRST, SECOND, THIRD
+import pytest
+
+from tests.agent.group_pods import FIRST, SECOND, THIRD, GroupPods
 from tests.agent.pods import eventually, silenced
 from tests.agent.topologies import LEASE, formed_group
-from valkeyctl.agent.failover.lease.activity import ClientActivity
-from valkeyctl.dataplane.info import parse_info
-from valkeyctl.dataplane.replication.model import INFO_WITH_STATS, NO_PRIMARY
+from tests.dataplane.servers import PORT
+from tests.support.core import VERSION_PARAMS
+from tests.support.passwords import SYSTEM_PASSWORDS
+from valkeyctl.agent.failover.lease import activity
+from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, connect_authenticated, info_fields
+from valkeyctl.dataplane.auth.acl import ADMIN
+from valkeyctl.dataplane.replication.model import INFO_WITH_COMMANDS, NO_PRIMARY
 from valkeyctl.dataplane.server_info import ServerInfo
 
 QUIET_POLLS = 10
 POLL_S = 0.3
+REPLY_TIMEOUT_S = 10
+NOTHING, SERVED, WRITTEN = "nothing", "served", "written"
 
 
-def test_only_clients_count_as_activity() -> None:
-    with formed_group("9.1", LEASE, replicas=1, repl_ping_replica_period="1") as (pods, _):
-        activity = ClientActivity()
+class Primary:
+    """A primary with an agent and a replica, whose activity the test observes as the agent does."""
 
-        def is_served() -> bool:
-            nonlocal activity
-            reply = str(pods.execute(FIRST, *map(str, INFO_WITH_STATS)))
-            now = time.monotonic()
-            activity = activity.after(ServerInfo(parse_info(reply.encode())), now)
-            return activity.served_at == now
+    def __init__(self, pods: GroupPods, link: ServerConnection) -> None:
+        self.pods = pods
+        self.link = link
+        self._activity = activity.ClientActivity()
 
-        is_served()
-        for command in (
-            ("GET", "missing"),
-            ("PUBLISH", "channel", "message"),
-            ("SET", "key", "value", "EX", 1),
-            ("HSETEX", "hash", "EX", 2, "FIELDS", 1, "field", "value"),
-        ):
-            pods.execute(FIRST, *command)
-            assert is_served(), command
+    def info(self) -> ServerInfo:
+        return ServerInfo(info_fields(self.link.execute(INFO_WITH_COMMANDS)[0]))
 
-        for _ in range(QUIET_POLLS):
-            time.sleep(POLL_S)
-            assert not is_served(), "pings, expiry and the agents are no clients"
-        assert (activity.last_poll.fields["expired_keys"], activity.last_poll.fields["expired_fields"]) == ("1", "1")
+    def observe(self) -> str:
+        """Poll the server, and return what applications have done since the last call."""
+        before = self._activity
+        self._activity = before.after(self.info(), time.monotonic())
+        if self._activity.last_write_from != before.last_write_from:
+            return WRITTEN
+        return SERVED if self._activity.served_at != before.served_at else NOTHING
+
+    def await_blocked(self, clients: int) -> None:
+        eventually(lambda: self.info().fields["blocked_clients"] == str(clients), self.pods)
+
+    def commands_in(self, category: str) -> list[str]:
+        return [name.decode() for name in cast("list[bytes]", self.link.execute(("ACL", "CAT", category))[0])]
+
+
+def connect(pods: GroupPods) -> ServerConnection:
+    password = SYSTEM_PASSWORDS[ADMIN].encode()
+    return connect_authenticated(pods.pods[FIRST].address, PORT, [password], REPLY_TIMEOUT_S, user=ADMIN)
+
+
+@pytest.fixture(scope="module", params=VERSION_PARAMS)
+def pods(request: pytest.FixtureRequest) -> Iterator[GroupPods]:
+    with formed_group(request.param, LEASE, replicas=1, repl_ping_replica_period="1") as (formed, _):
+        yield formed
+
+
+@pytest.fixture
+def primary(pods: GroupPods) -> Iterator[Primary]:
+    with closing(connect(pods)) as link:
+        observed = Primary(pods, link)
+        observed.observe()
+        yield observed
+
+
+def test_commands_of_applications_count(primary: Primary) -> None:
+    for expected, *command in (
+        (SERVED, "GET", "missing"),
+        (SERVED, "DEL", "missing"),
+        (SERVED, "PUBLISH", "channel", "message"),
+        (SERVED, "EVAL", "return server.call('get', 'missing')", "0"),
+        (WRITTEN, "EVAL", "return server.call('set', 'key', 'value')", "0"),
+        (WRITTEN, "LPUSH", "jobs", "job"),
+        (WRITTEN, "BRPOP", "jobs", "0"),
+    ):
+        primary.link.execute(tuple(command))
+        assert primary.observe() == expected, command
+
+
+def test_expiry_eviction_agents_and_replicas_do_not_count(primary: Primary) -> None:
+    primary.link.execute(("SET", "expiring", "value", "EX", 1), ("SET", "evicted", "value"))
+    assert primary.observe() == WRITTEN
+    for _ in range(QUIET_POLLS):
+        time.sleep(POLL_S)
+        assert primary.observe() == NOTHING
+
+    primary.link.execute(
+        ("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", 1),
+        ("PING",),
+        ("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", 0),
+    )
+    stats = info_fields(primary.link.execute(("INFO", "stats"))[0])
+    assert min(int(stats["expired_keys"]), int(stats["evicted_keys"])) > 0
+    assert primary.observe() == NOTHING
+
+
+def test_rejected_calls_do_not_count(primary: Primary) -> None:
+    with ServerConnection(primary.pods.pods[FIRST].address, PORT, REPLY_TIMEOUT_S) as anonymous:
+        assert isinstance(anonymous.execute(("SET", "key", "value"))[0], RawErrorReply)
+    assert primary.observe() == NOTHING
+
+
+def test_blocking_command_counts_when_it_arrives_but_not_when_it_ends(primary: Primary) -> None:
+    with closing(connect(primary.pods)) as worker:
+        worker.send(("BRPOP", "queue", 2))
+        primary.await_blocked(1)
+        assert primary.observe() == SERVED
+
+        worker.receive(1)
+        worker.send(("BRPOP", "queue", 2))
+        primary.await_blocked(1)
+        assert primary.observe() != NOTHING, "the worker polls"
+
+        worker.receive(1)
+        assert primary.observe() == NOTHING, "the timeout also passes if the worker is cut off"
+
+        worker.send(("BRPOP", "queue", 0))
+        primary.await_blocked(1)
+        assert primary.observe() == SERVED
+        assert primary.observe() == NOTHING
+    primary.await_blocked(0)
+    assert primary.observe() == NOTHING
+
+
+def test_reset_of_the_statistics_hides_no_write(primary: Primary) -> None:
+    for _ in range(2):
+        primary.link.execute(("SET", "key", "value"), ("CONFIG", "RESETSTAT"))
+        assert primary.observe() == WRITTEN
+    assert primary.observe() == NOTHING
+
+
+def test_commands_are_classified_as_the_server_does(primary: Primary) -> None:
+    writes = set(primary.commands_in("write"))
+    harmless = activity.NON_WRITING_COMMANDS | activity.IGNORED_COMMANDS
+    assert [name for name in writes if activity.is_among(name, harmless)] == []
+    assert [name for name in primary.commands_in("read") if not activity.is_among(name, harmless)] == []
+    assert writes.intersection(primary.commands_in("blocking")) == activity.BLOCKING_POPS
 
 
 def test_holder_promotes_its_demoted_server_again_without_its_replicas() -> None:

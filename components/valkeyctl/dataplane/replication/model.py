@@ -233,9 +233,9 @@ class ReplicationView(ObservedServers[ServerView]):
 INFO: Command = ("INFO", "server", "replication", "persistence", "keyspace", "cluster")
 GET_ANNOUNCE_IP: Command = ("CONFIG", "GET", "replica-announce-ip")
 GET_MIN_REPLICAS: Command = ("CONFIG", "GET", "min-replicas-to-write")
-#: `INFO` with the counters of reads and expired keys, from which an agent learns whether its server has clients.
-INFO_WITH_STATS: Command = (*INFO, "stats")
-OBSERVATION: tuple[Command, ...] = (INFO_WITH_STATS, GET_ANNOUNCE_IP)
+#: `INFO` with the counts of finished and blocked commands, from which an agent learns whether its server has clients.
+INFO_WITH_COMMANDS: Command = (*INFO, "commandstats", "clients")
+OBSERVATION: tuple[Command, ...] = (INFO_WITH_COMMANDS, GET_ANNOUNCE_IP)
 #: The queries for planning. The agents' polls omit the memory section, the announced port and the priority.
 FULL_OBSERVATION: tuple[Command, ...] = (
     (*INFO, "memory"),

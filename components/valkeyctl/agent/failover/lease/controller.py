@@ -49,7 +49,7 @@ from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
 from valkeyctl.dataplane.replication.clients import Routing
-from valkeyctl.dataplane.replication.model import INFO, INFO_WITH_STATS, NO_PRIMARY
+from valkeyctl.dataplane.replication.model import INFO, INFO_WITH_COMMANDS, NO_PRIMARY
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.leases.primary import (
@@ -524,10 +524,10 @@ class LeaseController(Routing):
         """Return whether the demoted local server is known to have served no client since the poll in `activity`."""
         try:
             with closing(self._local.connect()) as link:
-                server = ServerInfo(info_fields(link.execute(INFO_WITH_STATS)[0]))
+                server = ServerInfo(info_fields(link.execute(INFO_WITH_COMMANDS)[0]))
         except (OSError, MalformedReplyError):
             return False
-        return activity.after(server, self._now()).served_at == activity.served_at
+        return activity.is_unchanged_in(server)
 
     def _request_failsafe(self, lease_state: LeaseState) -> None:
         """Extend the deadline without the API server if every other candidate promises not to take over.

@@ -11,6 +11,7 @@ from valkeyctl.dataplane.model import Member
 
 PORT = 6379
 SMALL_WRITE_BYTES = len(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n")
+EVICTION_BYTES = len(b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n")
 _streams = itertools.count(1)
 Reaches = Callable[[Member, Member], bool]
 
@@ -48,6 +49,10 @@ class Server:
         acked: The number of writes at the last such report.
         changes: The number of writes that this process has accepted from clients.
         reads: The number of reads that it has served.
+        empty_pops: The number of `BRPOP` commands that have timed out.
+        blocked: The number of clients that are blocked in `BRPOP`.
+        evicted: The number of keys that it has evicted. Replicas that are cut off never receive those deletions.
+        polls: The number of `INFO` commands that it has answered.
         stuck: Whether this replica receives nothing although its link is up.
         listed: The connected replicas, with the number of writes that each has.
         logged_at: The time of the last write to the AOF.
@@ -80,6 +85,10 @@ class Server:
     acked: int = 0
     changes: int = 0
     reads: int = 0
+    empty_pops: int = 0
+    blocked: int = 0
+    evicted: int = 0
+    polls: int = 0
     stuck: bool = False
     last_connected: dict[Member, float] = field(default_factory=dict[Member, float])
     inbox: list[Sequence[Command]] = field(default_factory=list[Sequence[Command]])
@@ -148,6 +157,7 @@ class Server:
     def _follow(self, host: str) -> None:
         if not self.replica:
             self.followed = False
+            self.blocked = 0
         self.replica, self.upstream, self.linked = True, _member(host), False
 
     def take(self, write: int) -> None:
@@ -205,19 +215,23 @@ class Server:
         state = "no-failover"
         if self.switchover_target is not None:
             state = "failover-in-progress" if self.demoted else "waiting-for-sync"
+        stream_bytes = self.weight * len(self.log) + EVICTION_BYTES * self.evicted
         fields = {
             "redis_version": "7.2.4",
             "run_id": self.run_id,
             "uptime_in_seconds": "100",
             "loading": "0",
             "aof_enabled": "1",
-            "rdb_changes_since_last_save": str(self.changes),
-            "keyspace_hits": str(self.reads),
+            "blocked_clients": str(self.blocked),
+            "cmdstat_set": f"calls={self.changes}",
+            "cmdstat_get": f"calls={self.reads}",
+            "cmdstat_brpop": f"calls={self.empty_pops}",
+            "cmdstat_info": f"calls={self.polls}",
             "aof_last_write_status": "err" if self.refuses else "ok",
             "role": "slave" if self.replica else "master",
             "master_failover_state": state,
             "master_replid": self.stream,
-            "master_repl_offset": str(self.weight * len(self.log) + 2 if self.has_offset else 0),
+            "master_repl_offset": str(stream_bytes + 2 if self.has_offset else 0),
             "master_replid2": self.second[0] or "0" * 40,
             "second_repl_offset": str(self.weight * self.second[1] + 3 if self.second[0] else -1),
             "repl_backlog_active": str(int(self.followed)),
@@ -225,6 +239,7 @@ class Server:
             "connected_slaves": str(len(self.listed)),
             "min_slaves_good_slaves": str(self.good),
         }
+        self.polls += 1
         if self.log:
             fields["db0"] = f"keys={len(self.log)},expires=0,avg_ttl=0"
         if self.replica:

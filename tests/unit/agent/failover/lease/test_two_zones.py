@@ -78,6 +78,54 @@ def test_primary_that_serves_only_reads_stays(world: World) -> None:
         assert world.primary == ZERO, world.logs()
 
 
+def test_full_cache_that_keeps_evicting_is_replaced(world: World) -> None:
+    """Any command can make a full cache evict a key, also one of its agent."""
+
+    def evict(by: Member, _commands: Sequence[Command]) -> None:
+        if by == ZERO:
+            world.servers[ZERO].evicted += 1
+
+    partition(world, idle_s=POLL_GAP_S)
+    world.before_command = evict
+    for _ in range(int(MAX_GAP_S)):
+        world.servers[ZERO].evicted += 1
+        world.run(1.0)
+    assert world.primary in (ONE, TWO), world.logs()
+
+
+@pytest.mark.parametrize("timeout_s", [1.0, 5.0, 9.0])
+def test_primary_stays_while_a_worker_polls_an_empty_queue(world: World, timeout_s: float) -> None:
+    world.servers[ZERO].blocked = 1
+    partition(world)
+    for _ in range(int(PARTITION_S / timeout_s)):
+        world.servers[ZERO].empty_pops += 1
+        world.run(timeout_s)
+        assert world.primary == ZERO, world.logs()
+
+
+def test_blocked_workers_that_are_cut_off_do_not_prevent_the_failover(world: World) -> None:
+    """Their connections stay open, and their commands time out one after another."""
+    server = world.servers[ZERO]
+    server.blocked = 10
+    partition(world, idle_s=POLL_GAP_S)
+    for _ in range(3):
+        world.run(3.0)
+        server.blocked -= 1
+        server.empty_pops += 1
+    world.run(MAX_GAP_S - 9.0)
+    assert world.primary in (ONE, TWO), world.logs()
+
+
+def test_writer_that_stops_soon_after_the_partition_began_loses_nothing(world: World) -> None:
+    partition(world, idle_s=0.0)
+    world.cut_from_client.clear()
+    world.run(3.0)
+    world.cut_from_client.add(ZERO)
+    world.run(PARTITION_S)
+    assert world.primary == ZERO, world.logs()
+    assert not lost_writes(world)
+
+
 def test_primary_stays_if_a_write_arrives_just_before_its_demotion(world: World) -> None:
     late_writes: list[bool] = []
 
@@ -133,34 +181,52 @@ def test_no_write_during_the_partition_is_lost(*, seed: int, persistent: bool, e
         assert not lost_writes(world), world.logs()
 
 
+def poll(offset: int = 100, blocked: int = 2, **calls: int) -> ServerInfo:
+    """Return a primary's `INFO`. The defaults are those of the earlier poll, except for the count of `INFO` itself."""
+    fields = {"run_id": "run", "role": "master", "master_repl_offset": str(offset), "repl_backlog_active": "1"}
+    counts = {"info": 10, "get": 5, "set": 5, "brpop": 5} | calls
+    stats = {f"cmdstat_{name}": f"calls={count},usec=9,rejected_calls=0" for name, count in counts.items()}
+    return ServerInfo(fields | stats | {"blocked_clients": str(blocked)})
+
+
+EARLIER = ClientActivity().after(poll(info=9), now=1.0)
+
+
 @pytest.mark.parametrize(
-    ("changes", "is_served", "is_write"),
+    ("later", "is_served", "is_write"),
     [
-        pytest.param({}, False, False, id="nothing"),
-        pytest.param({"master_repl_offset": "114"}, False, False, id="a ping"),
-        pytest.param({"master_repl_offset": "150", "expired_keys": "1"}, False, False, id="an expired key"),
-        pytest.param({"master_repl_offset": "150", "expired_fields": "1"}, False, False, id="an expired field"),
-        pytest.param({"rdb_changes_since_last_save": "0", "rdb_last_save_time": "9"}, False, False, id="a save"),
-        pytest.param({"keyspace_misses": "1"}, True, False, id="a read"),
-        pytest.param({"master_repl_offset": "150"}, True, True, id="a message"),
-        pytest.param({"rdb_changes_since_last_save": "6"}, True, True, id="a write without a backlog"),
-        pytest.param(
-            {"master_repl_offset": "150", "expired_keys": "1", "rdb_last_save_time": "9"},
-            True,
-            True,
-            id="a write that a save and an expired key hide",
-        ),
+        pytest.param(poll(info=9), False, False, id="the same poll again"),
+        pytest.param(poll(offset=114, ping=1, replconf=1), False, False, id="pings"),
+        pytest.param(poll(offset=150), False, False, id="an expired or evicted key"),
+        pytest.param(poll(get=6), True, False, id="a read"),
+        pytest.param(poll(offset=150, get=6, evalsha=1), True, False, id="a script that reads, and an expired key"),
+        pytest.param(poll(offset=150, publish=1), True, False, id="a message"),
+        pytest.param(poll(offset=150, set=6), True, True, id="a write"),
+        pytest.param(poll(offset=114, set=6), True, False, id="a write that changes nothing"),
+        pytest.param(poll(offset=150, unknown=1), True, True, id="a command of a module"),
+        pytest.param(poll(blocked=3), True, False, id="a pop that blocks"),
+        pytest.param(poll(brpop=6), True, False, id="a pop that times out and is repeated"),
+        pytest.param(poll(offset=150, blocked=1, brpop=6), False, False, id="a pop that times out, and an expired key"),
+        pytest.param(poll(offset=150, brpop=6), True, True, id="a pop that gets a job"),
+        pytest.param(poll(offset=150, blocked=0, set=6), True, True, id="a write, and blocked clients disconnect"),
+        pytest.param(poll(offset=150, info=0, get=0, set=0, brpop=0), True, True, id="a reset that may hide a write"),
     ],
 )
-def test_only_clients_count_as_activity(changes: dict[str, str], *, is_served: bool, is_write: bool) -> None:
-    fields = {"run_id": "run", "role": "master", "master_repl_offset": "100", "rdb_changes_since_last_save": "5"}
-    activity = ClientActivity().after(ServerInfo(fields), now=1.0).after(ServerInfo(fields | changes), now=2.0)
+def test_only_commands_of_applications_count(later: ServerInfo, *, is_served: bool, is_write: bool) -> None:
+    activity = EARLIER.after(later, now=2.0)
     assert (activity.served_at == 2.0, activity.last_write_from > 100) == (is_served, is_write)
 
 
+def test_write_without_a_backlog_counts_although_the_offset_stays() -> None:
+    later = ServerInfo({**poll(set=6).fields, "repl_backlog_active": "0"})
+    assert EARLIER.after(later, now=2.0).last_write_from > 100
+
+
+def test_clients_that_the_demotion_closes_hide_no_pop() -> None:
+    assert EARLIER.is_unchanged_in(poll(offset=150, blocked=0))
+    assert not EARLIER.is_unchanged_in(poll(offset=150, blocked=0, brpop=6))
+
+
 def test_ping_before_the_partition_does_not_count_as_the_write_after_it() -> None:
-    before = {"run_id": "run", "role": "master", "master_repl_offset": "100"}
-    after_ping_and_write = before | {"master_repl_offset": "150"}
-    activity = ClientActivity().after(ServerInfo(before), now=1.0).after(ServerInfo(after_ping_and_write), now=2.0)
     offset_after_ping = 114
-    assert offset_after_ping < activity.last_write_from <= 150
+    assert offset_after_ping < EARLIER.after(poll(offset=150, set=6), now=2.0).last_write_from <= 150
