@@ -44,12 +44,15 @@ class Throttle(socketserver.ThreadingTCPServer):
 
 
 @contextmanager
-def throttled_replica(primary: Pod, directory: Path) -> Generator[tuple[Server, Throttle]]:
-    """Run a server that replicates `primary` as a member does. It has no agent, which would bypass the relay."""
+def throttled_replica(
+    primary: Pod, directory: Path, *, user: str = REPLICATION, bytes_per_s: int = 0
+) -> Generator[tuple[Server, Throttle]]:
+    """Run a server that replicates `primary`, by default as a member. It has no agent, which would bypass the relay."""
     with Throttle(primary.address) as throttle, ExitStack() as cleanup:
+        throttle.bytes_per_s = bytes_per_s
         threading.Thread(target=throttle.serve_forever, daemon=True).start()
         cleanup.callback(throttle.shutdown)
-        options = {"primaryuser": REPLICATION, "primaryauth": SYSTEM_PASSWORDS[REPLICATION]}
+        options = {"primaryuser": user, "primaryauth": SYSTEM_PASSWORDS[user]}
         server = Server(primary.line, "slow", new_address(), directory, options, cluster_mode=False)
         server.start()
         cleanup.callback(server.kill)

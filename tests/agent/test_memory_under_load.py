@@ -28,7 +28,7 @@ from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.storage import DirectoryStorage
-from valkeyctl.dataplane.auth.acl import BACKUP
+from valkeyctl.dataplane.auth.acl import ADMIN, BACKUP
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Member
 
@@ -78,6 +78,27 @@ def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: s
         assert stats(pods, SECOND)["master_link_status"] == "up"
         link.bytes_per_s = 0
         eventually(is_in_sync, pods, TIMEOUT_S)
+
+
+def test_writes_no_longer_wait_for_a_failed_standby_which_still_syncs_on_a_fast_link(
+    version: str, tmp_path: Path
+) -> None:
+    with limited_memory(), formed_group(version, MANUAL, replicas=1) as (pods, _):
+        primary = pods.pods[FIRST]
+        fill(pods, FULL)
+        with (
+            writing(pods, 3000, keys=10 * FULL),
+            throttled_replica(primary, tmp_path, user=ADMIN, bytes_per_s=2_000_000) as (standby, link),
+            standby.client() as client,
+        ):
+            eventually(lambda: "ended a fork" in primary.log(), pods, TIMEOUT_S)
+            pauses = primary.log().count("delaying writes")
+            # At this speed, memory runs short less than 10 s before the end, so writes would wait for a first sync.
+            link.bytes_per_s = 10_000_000
+            eventually(lambda: "whose last sync failed" in primary.log(), pods, TIMEOUT_S)
+            link.bytes_per_s = 0
+            eventually(lambda: cast("dict[str, Any]", client.info())["master_link_status"] == "up", pods, TIMEOUT_S)
+        assert primary.log().count("delaying writes") == pauses
 
 
 def test_slow_aof_rewrite_of_a_replica_backs_off_while_writes_continue(version: str) -> None:

@@ -2,7 +2,7 @@
 
 import re
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import pytest
@@ -12,6 +12,7 @@ from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.full_cache import MAX_GAP_S, MIN_KEYS, FullCache
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
+from tests.e2e.harness.slow_link import Link
 from tests.e2e.journeys.commands import status
 
 pytestmark = pytest.mark.xdist_group("standby")
@@ -113,3 +114,37 @@ def test_slow_standby_stalls_its_source_only_briefly(instances: Instances) -> No
     assert stalled_s == 0, "the sync was too slow for writes to wait"
     assert "FullSyncDelayed" in conditions
     assert re.search(r"needs a memory limit of about \d+Mi", conditions)
+
+
+def test_failed_standby_gets_no_more_waits_and_still_syncs_on_a_fast_link(instances: Instances) -> None:
+    source, standby = instances[INSTANCE], instances[PERSISTENT]
+    primary = source.roles()[0]
+    servers = direct.processes(direct.SERVER)
+    links = [Link(servers[pod["metadata"]["uid"]]) for pod in standby.instance.pods().values()]
+    ended = source.metric(primary, "children_ended_total")
+
+    def await_failures(count: int) -> None:
+        eventually(
+            f"{count} syncs have failed",
+            lambda: source.metric(primary, "children_ended_total") >= ended + count,
+            timeout_s=TIMEOUT_S,
+            pause_s=1,
+        )
+
+    with ExitStack() as slowness:
+        for link in links:
+            link.limit(2_000_000)
+            slowness.callback(link.restore)
+        source.fill()  # This overruns the standby's buffer, so that it needs a full sync.
+        with source.under_load(3000) as flood:
+            await_failures(2)
+            stalled_s = source.metric(primary, "write_throttle_seconds_total")
+            # At this speed, memory runs short less than 10 s before the end, so writes would wait for a first sync.
+            for link in links:
+                link.limit(9_000_000)
+            await_failures(4)
+            slowness.close()
+            wait_until_current(standby, source)
+    print(flood, stalled_s)  # noqa: T201 - `-rP` shows it
+    assert source.metric(primary, "write_throttle_seconds_total") == stalled_s
+    assert flood.errors == {}

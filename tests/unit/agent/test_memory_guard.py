@@ -11,11 +11,12 @@ import pytest
 
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.memory import clients, fragmentation
-from valkeyctl.agent.memory.backoff import Backoff, plan_backoff
+from valkeyctl.agent.memory.backoff import FORGET_USER_S, Backoff, plan_backoff
 from valkeyctl.agent.memory.guard import MemoryGuard
 from valkeyctl.agent.memory.reading import Reading, Replica, Usage, Volume
-from valkeyctl.agent.memory.rules import Cause, End, Pause, Rewrite, Run, decide
-from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S, State, observe
+from valkeyctl.agent.memory.rules import Cause, End, EndReason, Pause, Rewrite, Run, decide
+from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S, Fork, State, observe
+from valkeyctl.agent.source.session import FULL_SYNC_RETRY_S
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Address
 
@@ -198,7 +199,8 @@ def test_failing_replica_backs_off_without_holding_up_another(user: str, longest
         delays.append(backoff.delay_s)
     assert delays == [0, 0, 3, 7, 15, *longest]
     assert plan_backoff(reading(190, replace(sick, command="replconf")), backoff) == Backoff()
-    assert plan_backoff(replace(reading(190), at=31), plan_backoff(reading(190), backoff)) == Backoff()
+    forgotten = plan_backoff(replace(reading(190), at=31), plan_backoff(reading(190), backoff))
+    assert (forgotten.attempts, forgotten.delay_s) == ({}, 0)
 
     new = replace(replica(), client_id=50, host="10.0.0.2")
     both = plan_backoff(reading(190, sick, new, slave0="state=wait_bgsave", slave1="state=wait_bgsave"), backoff)
@@ -206,6 +208,54 @@ def test_failing_replica_backs_off_without_holding_up_another(user: str, longest
     assert plan_backoff(reading(190, new), both).failed == ()
     loading = reading(190, sick, new, slave0="state=online", slave1="state=wait_bgsave")
     assert plan_backoff(loading, backoff).deferred == ()
+
+
+STANDBY = replace(replica("standby", 35), client_id=2, host="10.1.0.1")
+MEMBER = replica(buffered_mib=35)
+NEW_FORK = Fork(pid=1, started_at=0, advanced_at=0, used_before=150 * MIB)
+AFTER_A_FAILURE = {
+    "its fork": (saving(STANDBY), End(EndReason.FAILED_BEFORE)),
+    "its buffer": (buffering(200, STANDBY), End(EndReason.FAILED_BEFORE, (STANDBY,))),
+    "a fork that it shares": (saving(MEMBER, STANDBY), End(EndReason.FAILED_BEFORE, (STANDBY,))),
+    "its fork has room": (reading(200, STANDBY, rdb_bgsave_in_progress=1), Run()),
+    "a member's fork": (saving(MEMBER), Pause(Cause.CHILD, ANY)),
+    "the fork of another standby": (saving(replace(STANDBY, user="other")), Pause(Cause.CHILD, ANY)),
+    "a snapshot that it waits for": (saving(replace(STANDBY, buffered=0)), Pause(Cause.CHILD, ANY)),
+    "a rewrite": (replace(REWRITE, replicas=(STANDBY,)), Pause(Cause.CHILD, ANY)),
+}
+
+
+@pytest.mark.parametrize("case", AFTER_A_FAILURE)
+def test_writes_no_longer_wait_for_a_standby_whose_sync_has_failed(case: str) -> None:
+    observed, action = AFTER_A_FAILURE[case]
+    assert decide(observed, State(NEW_FORK, forked_at=0, failing_users=frozenset({STANDBY.user}))) == action
+
+
+def failing_users(*timeline: tuple[float, Replica | None]) -> set[str]:
+    """Return the failing users after readings, each with its time and the replica that is connected then."""
+    backoff = Backoff()
+    for at, connected in timeline:
+        replicas = () if connected is None else (connected,)
+        backoff = plan_backoff(replace(reading(190, *replicas), at=at), backoff)
+    return set(backoff.failing_users)
+
+
+def test_failure_of_a_standby_counts_until_it_has_synced_or_stays_away() -> None:
+    failure = ((0, STANDBY), (5, None))
+    retry_at = 5 + 2 * FULL_SYNC_RETRY_S
+    from_another_member = replace(STANDBY, client_id=3, host="10.1.0.2")
+    retry = (*failure, (retry_at - 1, None), (retry_at, from_another_member))
+    in_sync = replace(from_another_member, command="replconf", buffered=0)
+
+    assert failing_users((0, STANDBY), (5, STANDBY)) == set()
+    assert failing_users(*failure) == failing_users(*retry) == {STANDBY.user}
+    assert failing_users(*retry, (retry_at + 1, in_sync), (retry_at + 2, None)) == set()
+    assert failing_users(*failure, (5 + FORGET_USER_S, None)) == set()
+
+
+@pytest.mark.parametrize("one", [MEMBER, replica("_backup", command="sync")], ids=["a member", "a backup"])
+def test_writes_still_wait_for_the_instance_itself_after_a_failure(one: Replica) -> None:
+    assert failing_users((0, one), (5, None)) == set()
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])

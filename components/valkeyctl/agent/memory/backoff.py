@@ -10,11 +10,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.agent.memory.reading import Reading, Replica
+from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.dataplane.info import is_replica_entry, parse_subfields
 from valkeyctl.dataplane.memory_budget import SYNC_BACKOFF_S
 
 FORGET_S = 30.0
 """Seconds without a connection after which a replica's failures are forgotten."""
+FORGET_USER_S = 600.0
+"""The same for `Backoff.failing_users`. It must outlast the minute that a standby lets pass between its attempts."""
 MEMBER_DELAY_S = 15
 """The longest delay for a member, whose shard lacks a copy meanwhile. It is one of `SYNC_BACKOFF_S`."""
 FREE_FAILURES = 1
@@ -41,15 +44,38 @@ class Backoff:
         delay_s: The value for `repl-diskless-sync-delay`.
         deferred: The waiting replicas to disconnect, because a shared fork is as slow as its slowest receiver.
         failed: The replicas whose repeated failure this reading has shown.
+        failing_users: The users of outside replicas whose last sync failed, with the time of their last attempt. The
+            address would not identify a standby, because another of its members can take over the link.
     """
 
     attempts: Mapping[Peer, Attempts] = field(default_factory=dict[Peer, Attempts])
     delay_s: int = 0
     deferred: tuple[Replica, ...] = ()
     failed: tuple[Peer, ...] = ()
+    failing_users: Mapping[str, float] = field(default_factory=dict[str, float])
 
 
 def plan_backoff(reading: Reading, previous: Backoff) -> Backoff:
+    """Return the state after `reading`."""
+    return replace(_plan_next_fork(reading, previous), failing_users=_track_failing_users(reading, previous))
+
+
+def _track_failing_users(reading: Reading, previous: Backoff) -> dict[str, float]:
+    """Add the users of outside replicas whose sync has just failed, and remove those whose sync has succeeded."""
+    users = {user: at for user, at in previous.failing_users.items() if reading.at - at < FORGET_USER_S}
+    connected = {replica.client_id: replica for replica in reading.replicas}
+    for (user, _host), known in previous.attempts.items():
+        if user == REPLICATION or known.client_id is None:
+            continue
+        replica = connected.get(known.client_id)
+        if replica is not None and replica.is_in_sync:
+            users.pop(user, None)
+        elif replica is None or user in users:
+            users[user] = reading.at
+    return users
+
+
+def _plan_next_fork(reading: Reading, previous: Backoff) -> Backoff:
     """Count the failed syncs, and return the delay of the next fork. The replica with the fewest goes first."""
     syncing = [replica for replica in reading.replicas if replica.is_syncing]
     attempts = _count_attempts(reading, previous.attempts)

@@ -88,7 +88,9 @@ class MemoryGuard:
         self._last = reading
         if self._state.is_pausing:
             counters.WRITE_THROTTLE.inc(reading.at - previous.at)
+        self._backoff = plan_backoff(reading, self._backoff)
         self._state = observe(self._state, previous, reading)
+        self._state = replace(self._state, failing_users=frozenset(self._backoff.failing_users))
         action = decide(reading, self._state)
         # The buffer of a full sync or of the AOF explains the usage better than fragmentation.
         if not reading.usage.child and not isinstance(action, Pause | End) and self._limit_fragmentation(reading):
@@ -133,7 +135,6 @@ class MemoryGuard:
             self._connection.open().execute(("CLIENT", "KILL", "ID", replica.client_id))
 
     def _back_off(self, reading: Reading) -> None:
-        self._backoff = plan_backoff(reading, self._backoff)
         self._disconnect(self._backoff.deferred)
         delay_s = int(reading.config[SYNC_DELAY])
         # Any other value is a manual change, which the config sync reports.

@@ -1,7 +1,8 @@
 """The decision of the memory guard: whether writes wait, or the work that needs the memory ends (ADR 30). Pure.
 
 Near the limit, writes wait for a fork or a full sync that will end within `MAX_WAIT_S`. Any other is ended and
-reported. After a wait that did not help, writes do not wait again for `RETRY_S`.
+reported. After a wait that did not help, writes do not wait again for `RETRY_S`. They never wait for an outside
+replica, such as a standby, whose last sync failed.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ class EndReason(StrEnum):
 
     TOO_SLOW = "memory ran short, and it was too slow for writes to wait"
     TIME_USED_UP = "memory ran short, and writes had waited for as long as they may"
+    FAILED_BEFORE = "memory ran short, and writes do not wait for an outside replica whose last sync failed"
     LAST_RESORT = "the container was about to be OOM-killed"
 
 
@@ -101,11 +103,23 @@ def decide(reading: Reading, state: State, *, is_fragmenting: bool = False) -> A
 
 
 def _pause_or_end(work: Work, reading: Reading, state: State) -> Action:
+    receivers = work.replicas or _receivers_of_child(reading)
+    failing = tuple(replica for replica in receivers if replica.user in state.failing_users)
+    if failing:
+        is_child_only_for_them = work.cause is Cause.CHILD and failing == receivers
+        return End(EndReason.FAILED_BEFORE, () if is_child_only_for_them else failing)
     if not _may_end_in_time(work, reading, state):
         return End(EndReason.TOO_SLOW, work.replicas)
     if not state.may_wait:
         return End(EndReason.TIME_USED_UP, work.replicas)
     return Pause(work.cause, min(state.wait_left_s, RENEWED_S))
+
+
+def _receivers_of_child(reading: Reading) -> tuple[Replica, ...]:
+    """Return the replicas whose RDB the child writes. The server buffers nothing for one that awaits a later fork."""
+    if not reading["rdb_bgsave_in_progress"]:
+        return ()
+    return tuple(replica for replica in reading.syncing if replica.buffered)
 
 
 def _may_end_in_time(work: Work, reading: Reading, state: State) -> bool:

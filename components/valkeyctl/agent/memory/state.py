@@ -68,6 +68,7 @@ class State:
         is_pausing: The last action was a pause.
         paused_at: The last time at which writes waited.
         wait_left_s: The part of `MAX_WAIT_S` that remains.
+        failing_users: The users of the outside replicas for which writes no longer wait, because a sync has failed.
     """
 
     fork: Fork | None = None
@@ -76,6 +77,7 @@ class State:
     is_pausing: bool = False
     paused_at: float = -math.inf
     wait_left_s: float = MAX_WAIT_S
+    failing_users: frozenset[str] = frozenset()
 
     @property
     def may_wait(self) -> bool:
