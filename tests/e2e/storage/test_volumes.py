@@ -64,7 +64,7 @@ def test_volume_of_a_lost_node_is_discarded_by_the_suggested_command(
     }
     kube.request("POST", volumes, {"metadata": {"name": stack.namespace}, "spec": spec})
     request.addfinalizer(lambda: kube.request("DELETE", f"{volumes}/{stack.namespace}"))
-    command = f"delete pvc/data-{lost.pod} pod/{lost.pod}"
+    command = f"delete pvc/data-{lost.pod} pod/{lost.pod} --wait=false"
     with deployment.writing(wait=1):
         kube.delete(CLAIMS, stack.namespace, f"data-{lost.pod}")  # This completes once no Pod uses it.
         kube.delete("pods", stack.namespace, lost.pod)
@@ -74,8 +74,7 @@ def test_volume_of_a_lost_node_is_discarded_by_the_suggested_command(
             timeout_s=TIMEOUT_S,
             pause_s=2,
         )
-        # The advice lacks this flag. Without it, kubectl can keep waiting after both objects have been recreated.
-        kube.kubectl(stack.namespace, *command.split(), "--wait=false")
+        kube.kubectl(stack.namespace, *command.split())
         cluster.healed()
         deployment.apply(protect=None)
     assert node_ids(cluster)[lost.pod] != lost.node_id, "an empty volume yields a new node ID"

@@ -30,6 +30,8 @@ _PENDING_GRACE_S = 60.0
 """Seconds that a Pod may stay unscheduled without a reason before the advice includes it."""
 SERVER_MEMORY_ADVICE = "raise the memory limit in `resources.limits`, or lower `config.maxmemory`"
 _NAMES_SHOWN = 6
+#: A StatefulSet recreates a deleted Pod or PVC under the same name, and `kubectl delete` can then wait forever.
+_NO_WAIT = "--wait=false"
 _CAUSES_SHOWN = 4
 #: The status stores each line twice. Every Pod can have a cause of its own, and a ConfigMap holds at most 1 MiB.
 _MAX_CAUSES = 20
@@ -355,7 +357,7 @@ def _termination_advice(group: Sequence[PodState]) -> Iterator[str]:
         kubectl = f"`kubectl -n {state.namespace}"
         yield (
             f"find out why the Pod is stuck terminating: {kubectl} describe pod {state.pod}`; once you are sure that "
-            f"its server has stopped, run {kubectl} delete pod --force {state.pod}`"
+            f"its server has stopped, run {kubectl} delete pod --force {state.pod} {_NO_WAIT}`"
         )
 
 
@@ -406,8 +408,8 @@ def _discard_advice(group: Sequence[PodState]) -> Iterator[str]:
     for state in [pod for pod in group if pod.data_on and _VOLUME_ELSEWHERE.search(pod.message)][:_NAMES_SHOWN]:
         yield (
             f"if the volume of {state.pod} is permanently lost with its node, discard it with `kubectl -n "
-            f"{state.namespace} delete pvc/{DATA_VOLUME}-{state.pod} pod/{state.pod}`, and the member resynchronizes "
-            f"from {state.data_on}"
+            f"{state.namespace} delete pvc/{DATA_VOLUME}-{state.pod} pod/{state.pod} {_NO_WAIT}`, and the member "
+            f"resynchronizes from {state.data_on}"
         )
 
 
