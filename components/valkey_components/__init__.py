@@ -2,6 +2,7 @@
 
 `ValkeyCluster` is a sharded cluster. `ValkeyReplica` and `ValkeyFailover` are one primary with its replicas, with Lease
 failover and Sentinel failover respectively. `ValkeySentinel` is a set of Sentinels that several instances can share.
+`Namespace` creates their namespace, and keeps it in a destroy while it contains retained data.
 
 Each component takes its arguments as a typed dict, or as a frozen pydantic model such as `ClusterArgs(shards=3)`, which
 raises `pydantic.ValidationError` if a plain value is invalid. An argument may be an Output, unless it decides which
@@ -14,7 +15,7 @@ from collections.abc import Callable, Mapping
 
 from pulumi import ResourceOptions
 
-from valkeyctl.providers import Connection, Namespace
+from valkeyctl.providers import Connection
 
 from . import input_types
 from .args.cluster import ClusterSettings
@@ -22,6 +23,7 @@ from .args.replication import FailoverSettings, referenced_sentinel_owner
 from .cluster import ValkeyCluster
 from .failover import ValkeyFailover
 from .input_types import *  # noqa: F403 - the argument models and their typed dicts
+from .namespace import Namespace
 from .provider import ManagedProvider
 from .replica import ValkeyReplica
 from .replication import ValkeyReplicationGroup

@@ -9,6 +9,7 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -104,12 +105,31 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
             return KubernetesAccess(copy, connection)
         return KubernetesAccess(copy, _connection_of(inputs), given.id)
     if given is not None and connection is None:
-        raise pulumi.RunError(
-            f"instance {name}: cannot read the kubeconfig of a Kubernetes provider that another process created; "
-            "set `connection` to the same kubeconfig and context"
-        )
+        raise _foreign_provider_error(f"instance {name}")
     connection = connection or _connection_from_stack_config()
     return KubernetesAccess(ManagedProvider(provider_name, connection, opts), connection)
+
+
+def default_connection(subject: str, opts: pulumi.ResourceOptions | None) -> Connection:
+    """Return the connection that `access_of` selects for a component with the options `opts` and no `connection`.
+
+    Raises pulumi.RunError in the same cases. `subject` is the prefix of its message.
+    """
+    given = _provider_in(opts or pulumi.ResourceOptions())
+    if given is None:
+        return _connection_from_stack_config()
+    if isinstance(given, ManagedProvider):
+        return given.connection
+    if not isinstance(given, kubernetes.Provider):
+        raise _foreign_provider_error(subject)
+    return _connection_of(ProviderInputs(given))
+
+
+def _foreign_provider_error(subject: str) -> pulumi.RunError:
+    return pulumi.RunError(
+        f"{subject}: cannot read the kubeconfig of a Kubernetes provider that another process created; "
+        "set `connection` to the same kubeconfig and context"
+    )
 
 
 def default_namespace(opts: pulumi.ResourceOptions | None) -> str | pulumi.Output[str]:
@@ -206,11 +226,15 @@ def _copy_provider(inputs: ProviderInputs, name: str, opts: pulumi.ResourceOptio
         field: inputs.from_engine(engine_name).apply(partial(_decoded, default=default))
         for field, (engine_name, default) in _ENCODED.items()
     }
-    # A provider that only renders YAML has no kubeconfig, so its copy would deploy to the current context.
-    never_set = inputs.from_engine("renderYamlToDirectory").apply(partial(_reject_if_set, "renderYamlToDirectory"))
+    never_set = _reject_rendering(inputs)
     arguments: dict[str, Any] = {**_fixed_settings(), **strings, **encoded, "render_yaml_to_directory": never_set}
     with _without_provider_variables():
         return kubernetes.Provider(name, **arguments, opts=opts)
+
+
+def _reject_rendering(inputs: ProviderInputs) -> pulumi.Output[None]:
+    """Fail for a provider that only renders YAML. It has no kubeconfig, so we would deploy to the current context."""
+    return inputs.from_engine("renderYamlToDirectory").apply(partial(_reject_if_set, "renderYamlToDirectory"))
 
 
 def _connection_from_stack_config() -> Connection:
@@ -225,7 +249,7 @@ def _connection_of(inputs: ProviderInputs) -> Connection:
         return inputs.from_attribute(field).apply(lambda value: value or None)
 
     cluster_checked = inputs.from_attribute("cluster").apply(partial(_reject_if_set, "cluster"))
-    context = pulumi.Output.all(read_input("context"), cluster_checked).apply(lambda both: both[0])
+    context = pulumi.Output.all(read_input("context"), cluster_checked, _reject_rendering(inputs)).apply(itemgetter(0))
     return Connection(context=context, kubeconfig=read_input("kubeconfig"))
 
 

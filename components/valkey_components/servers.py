@@ -69,6 +69,7 @@ from .manifests.pod.exporter import with_exporter
 from .manifests.pod.scheduling import colocation_warnings, dry_run_placement, selector_warnings
 from .manifests.pod.template import ServerPod, pod_template
 from .names import headless_name, instance_name_problem
+from .namespace import stack_owner
 
 Args = ClusterArgs | ReplicaArgs | FailoverArgs
 ArgsT_co = TypeVar("ArgsT_co", bound=Args, covariant=True)
@@ -76,7 +77,7 @@ ArgsT_co = TypeVar("ArgsT_co", bound=Args, covariant=True)
 
 def owner_of(name: str) -> str:
     """Return the owner annotation of the objects of instance `name`: `<organization>/<project>/<stack>/<name>`."""
-    return f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}/{name}"
+    return f"{stack_owner()}/{name}"
 
 
 def revision_of(template: Any) -> str:

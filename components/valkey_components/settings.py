@@ -17,7 +17,7 @@ from pydantic import AfterValidator, Field, ValidationError
 
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.kube.api.objects import AddedMetadata
-from valkeyctl.providers import Connection, Namespace
+from valkeyctl.providers import Connection
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
 
 from .args.defaults import (
@@ -46,6 +46,7 @@ from .args.validation import Path as KeyPath
 from .config.versions import DEFAULT_VERSION
 from .inputs import SECRET_ADVICE
 from .names import collisions, instance_name_problem, namespace_problem
+from .namespace import Namespace
 
 PROJECT = "valkey"
 
@@ -171,8 +172,6 @@ def create_namespace(settings: Settings) -> Namespace:
     return Namespace(
         settings.namespace,
         connection=settings.connection,
-        namespace=settings.namespace,
-        owner=f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}",
         instances=sorted(settings.instances),
         sentinel_owners=settings.external_sentinel_owners,
         metadata=settings.namespace_metadata,

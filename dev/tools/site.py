@@ -25,7 +25,7 @@ API = (
     "valkey_components.replication.ValkeyReplicationGroup",
     "valkey_components.ManagedProvider",
     "valkeyctl.providers.Connection",
-    "valkeyctl.providers.Namespace",
+    "valkey_components.Namespace",
     "valkey_components.create_instance",
     "valkey_components.create_instances",
 )

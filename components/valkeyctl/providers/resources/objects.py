@@ -15,16 +15,9 @@ from valkeyctl.providers.resources.base import Connection, ProviderReference, wi
 
 
 class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
-    """The Kubernetes namespace of one or more instances.
-
-    A missing namespace is created with an owner annotation and the `restricted` Pod Security Standard. An existing one
-    is used unchanged. Deleting the resource deletes the namespace only if this stack created it, and it contains no
-    retained PVC and no object of another owner.
+    """The Kubernetes namespace of one or more instances. `valkey_components.Namespace` adds the defaults.
 
     `NamespaceProvider` in `valkeyctl/providers/namespace.py` implements it.
-
-    Attributes:
-        namespace: Name of the namespace. Pass it to a component to make the component depend on this resource.
     """
 
     namespace: pulumi.Output[str]
@@ -41,19 +34,7 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
         metadata: Mapping[str, pulumi.Input[Mapping[str, str]]] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """Declare the namespace.
-
-        Args:
-            name: Pulumi resource name.
-            connection: Connection to the Kubernetes cluster.
-            namespace: Name of the namespace.
-            owner: Identifier of the stack, for the owner annotation.
-            instances: Names of all instances that the stack declares. A preview warns about the data of any other
-                instance that the stack has in the namespace. None disables the warning.
-            sentinel_owners: Map from each instance that references Sentinels outside `instances` to their owner's name.
-            metadata: `labels` and `annotations` to add to the namespace, if this stack created it.
-            opts: Pulumi resource options.
-        """
+        """Declare the namespace. `valkey_components.Namespace` documents the arguments."""
         props: dict[str, Any] = {**connection.props(), "namespace": namespace, "owner": owner}
         if instances is not None:
             props["instances"] = list(instances)
