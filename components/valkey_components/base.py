@@ -26,6 +26,7 @@ from .children.prerequisites import (
     create_upgrade_backup,
 )
 from .children.resource_names import ResourceNames, refuse_duplicate_urn
+from .connection_secrets import connection_secrets_output
 from .provider import access_of
 from .servers import Args, Servers
 
@@ -51,6 +52,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         conditions: The conditions that need attention, with reasons. Empty for a healthy instance.
         endpoints: Addresses for clients: `host`, `port`, a `uri` without the password, and topology-specific keys.
         connection_secrets: Map from user to the name of its connection Secret. It resolves once those exist.
+            The lookup of a user without `connection_secret` fails the program.
         secret_name: Name of the Secret that contains the password.
         secret_key: Key of the password in that Secret.
         server_version: Version that the servers report.
@@ -83,6 +85,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             self._resource_args,
             component_names=names.preflight_input,
             provider_id=access.provider_id,
+            pending_objects=inputs.pending_objects(opts),
             opts=inputs.preflight_options(self, opts),
         )
         record_ignored_fields(self, preflight)
@@ -148,7 +151,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         # The ID is unknown until the instance exists, so nothing tries to connect during its first preview.
         self.endpoints = assignment.id.apply(lambda _: endpoints)
         names = self._servers.inputs.output(lambda: {one.user: one.name for one in self._servers.connection_secrets})
-        self.connection_secrets = assignment.id.apply(lambda _: names)
+        self.connection_secrets = connection_secrets_output(self._servers.component, names, assignment.id)
         self.secret_name = self._servers.inputs.output(lambda: self._servers.password.name)
         self.secret_key = self._servers.inputs.output(lambda: self._servers.password.key)
         self.server_version = assignment.server_version

@@ -7,7 +7,7 @@ depends on another argument through `Inputs.derive`. See ADR 28.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
@@ -24,6 +24,7 @@ from valkeyctl.providers.resources.preflight import Preflight
 from .args.deferred import Deferred, UnresolvedError, given_fields, is_output, is_plain, resolver
 from .args.instance import Location
 from .args.validation import Problem, format_errors, render_path
+from .dependencies import pending_objects
 from .provider import default_namespace
 
 if TYPE_CHECKING:
@@ -187,6 +188,15 @@ class Inputs(Generic[ArgsT_co]):
         if self._resolution is None:
             return own
         return ResourceOptions.merge(own, ResourceOptions(depends_on=output_of(self._ready(report_to=component))))
+
+    def pending_objects(self, opts: ResourceOptions | None) -> Awaitable[object]:
+        """Return the input `pending_objects` of `Preflight`. `opts` are the options of the component."""
+
+        async def find() -> object:
+            resolution = _Resolution() if self._resolution is None else await self._resolution
+            return await pending_objects(resolution.resources, opts)
+
+        return asyncio.ensure_future(find())
 
     async def _ready(self, report_to: pulumi.Resource | None = None) -> OutputState:
         """Wait for the validation and the checks, and log the unknown arguments on the resource `report_to`.

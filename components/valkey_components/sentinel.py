@@ -186,6 +186,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             self._preflight_args(inputs),
             component_names=names.preflight_input,
             provider_id=access.provider_id,
+            pending_objects=inputs.pending_objects(opts),
             opts=options,
         )
         record_ignored_fields(self, preflight)

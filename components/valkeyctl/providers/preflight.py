@@ -21,6 +21,8 @@ from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.resources.preflight import OBSERVED_KEYS
 from valkeyctl.providers.run import Request
 
+#: The inputs that only `check` receives. They are not stored, and cause no diff.
+_CHECK_ONLY_KEYS = ("provider_id", "job_templates", "pending_objects")
 _UPDATE_KEYS = (
     "owner",
     "former_owners",
@@ -75,7 +77,7 @@ class PreflightProvider(Provider):
             observed = results.inputs
             request.run.has_downtime[request.instance_key(change.new.owner)] = results.has_downtime
             request.run.outdated_claims[request.instance_key(change.new.owner)] = results.outdated_claims
-        inputs = {key: value for key, value in news.items() if key not in ("provider_id", "job_templates")}
+        inputs = {key: value for key, value in news.items() if key not in _CHECK_ONLY_KEYS}
         return {**inputs, "former_owners": list(change.new.former_owners), **observed}
 
     def on_diff(self, olds: Props, news: Props, request: Request) -> dynamic.DiffResult:

@@ -87,8 +87,9 @@ def test_program_creates_and_replaces_what_the_instance_uses(
     # Only a preview, because other tests install the same CRDs.
     use("first-password", platform=True)
     output = " ".join(stack.run("preview").output.split())
-    assert f"PriorityClass '{namespace}' does not exist" in output
-    assert f"no StorageClass '{namespace}'" in output
+    assert "user app has no password" in output, "nothing creates its Secret"
+    for created in ("PriorityClass '", "no StorageClass", "PodMonitor CustomResourceDefinition"):
+        assert created not in output
 
     use("first-password")
     stack.up()

@@ -30,6 +30,7 @@ from valkeyctl.kube.secrets import (
 from valkeyctl.operations.check.immutable import refuse_fewer_shards, refuse_unsafe
 from valkeyctl.operations.check.storage import refuse_without_last_primaries
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.instance import PendingObject
 from valkeyctl.operations.observe.live_instance import find_instance
 from valkeyctl.operations.observe.release import check_release
 from valkeyctl.operations.plan.rollout import nodes_blocking_downgrade
@@ -75,7 +76,8 @@ def check_platform(change: Change) -> None:
             remedy=f"Install {project} first, or remove `{key}`. If this program installs it, add that resource to "
             "the instance's `depends_on`.",
         )
-        change.report_missing(error)
+        definition = f"{kind.lower()}s.{api_version.partition('/')[0]}"
+        change.report_missing(error, PendingObject("CustomResourceDefinition", definition))
 
 
 def _is_served(api: Api, api_version: str, kind: str) -> bool:
@@ -196,7 +198,7 @@ def check_user_secrets(change: Change) -> None:
         try:
             read_user_secret(new.api, new.namespace, user)
         except SecretMissingError as error:
-            change.report_missing(error)
+            change.report_missing(error, PendingObject("Secret", user.secret, new.namespace))
 
 
 def warn_of_newlines(change: Change) -> None:

@@ -23,7 +23,7 @@ from valkeyctl.kube.labels import WorkloadKind, primary_service_name, replicas_s
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
 from valkeyctl.kube.pods.mutations import mutable_fields, with_mutations
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
-from valkeyctl.operations.inputs.instance import PodTemplate
+from valkeyctl.operations.inputs.instance import PendingObject, PodTemplate
 
 OPENSHIFT_API = "/apis/security.openshift.io"
 _CRON_JOB = "CronJob"
@@ -119,7 +119,7 @@ def _dry_run(change: Change, pod: PodTemplate) -> ApiError | None:
             where=pod.spec_key("scheduling.priorityClassName"),
             remedy="Create it, or correct the name. If this program creates it, add it to the instance's `depends_on`.",
         )
-        change.report_missing(missing)
+        change.report_missing(missing, PendingObject("PriorityClass", _priority_class(pod)))
         manifest["spec"].pop("priorityClassName", None)
         error = _create(api, path_of("v1", "pods", namespace), manifest)
     if error is None or isinstance(error, ApiInvalidError):

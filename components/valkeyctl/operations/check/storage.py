@@ -25,6 +25,7 @@ from valkeyctl.kube.pods.volumes import Claim, read_claims
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.check.deleted_claims import deleted_claims
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.instance import PendingObject
 
 _CLAIM = "PersistentVolumeClaim"
 _SET = "StatefulSet"
@@ -295,6 +296,8 @@ def warn_of_missing_classes(change: Change) -> None:
         return
     names = ", ".join(sorted(str(obj["metadata"]["name"]) for obj in classes)) or "none"
     for where, name in needed.items():
+        if PendingObject("StorageClass", name) in change.new.pending_objects:
+            continue
         if missing := missing_class(name, classes):
             change.engine.warn(
                 f"{where}.storageClassName: the Kubernetes cluster has no {missing} (available: {names}). Unless "

@@ -20,7 +20,7 @@ from valkeyctl.kube.labels import CERT_MANAGER_API, service_host
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.instance import TlsInputs
+from valkeyctl.operations.inputs.instance import PendingObject, TlsInputs
 
 CONFIG_PATH = "networking.tls.certificate"
 _ISSUER_PATH = f"{CONFIG_PATH}.issuerRef"
@@ -64,7 +64,7 @@ def check_certificates(change: Change, tls: TlsInputs) -> None:
     try:
         result = verify_certificates(read_certificates(new.api, new.namespace, secret), [*members, *services])
     except SecretMissingError as error:
-        change.report_missing(error)
+        change.report_missing(error, PendingObject("Secret", secret, new.namespace))
         return
     if result.problem:
         raise ChangeRefusedError(

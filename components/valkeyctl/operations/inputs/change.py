@@ -24,7 +24,7 @@ from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.records.storage import storage_from
 from valkeyctl.kube.secrets import is_pod_running, running_servers
 from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.instance import CheckInputs, PodTemplate, SentinelStart
+from valkeyctl.operations.inputs.instance import CheckInputs, PendingObject, PodTemplate, SentinelStart
 from valkeyctl.operations.inputs.props import (
     WRITE_RETRY_S,
     Props,
@@ -118,10 +118,15 @@ class Change:
         new = parse_preflight({**news, "former_owners": owners(olds, news)[1:]})
         return cls(parse_preflight(olds), new, engine, is_new=not olds, is_in_state=is_in_state)
 
-    def report_missing(self, error: ValkeyctlError) -> None:
-        """Raise the error about a missing object. In `check`, only warn, because the program may create it first."""
+    def report_missing(self, error: ValkeyctlError, missing: PendingObject) -> None:
+        """Raise the error about a missing object. In `check`, only warn, because the program may create it first.
+
+        There is no warning if the program is known to create it.
+        """
         if not self.is_planning:
             raise error
+        if missing in self.new.pending_objects:
+            return
         where = f"{error.where}: " if error.where else ""
         self.engine.warn(f"{where}{error.problem}. `pulumi up` fails unless the program creates it first.")
 

@@ -76,6 +76,15 @@ class SentinelStart:
     placement: Mapping[str, Any]
 
 
+@dataclass(frozen=True, order=True)
+class PendingObject:
+    """A Kubernetes object that the program creates before the instance. `namespace` is "" if it is cluster-scoped."""
+
+    kind: str
+    name: str
+    namespace: str = ""
+
+
 @dataclass(frozen=True, kw_only=True)
 class CheckInputs(SharedInputs, DesiredState):
     """The inputs of `Preflight`. One resource type serves all topologies, so the record may have either section.
@@ -88,6 +97,7 @@ class CheckInputs(SharedInputs, DesiredState):
         former_owners: The previous names of a renamed stack.
         component_names: The component's resource name, then those in its aliases. Empty for only `name_argument`.
         objects: The Kubernetes objects that the instance writes. A name may be unknown.
+        pending_objects: The dependencies of the instance that this preview plans to create. Only `check` receives them.
         pod_templates: One for each kind of Pod, which the API server validates in a dry run.
         job_templates: The same for each CronJob, with its spec as the template. Only `check` receives them.
         start: None if an official image runs with the defaults. If it changes, or no running server can test the
@@ -106,6 +116,7 @@ class CheckInputs(SharedInputs, DesiredState):
     former_owners: tuple[str, ...] = ()
     component_names: tuple[str, ...] = ()
     objects: tuple[ObjectRef, ...] = ()
+    pending_objects: tuple[PendingObject, ...] = ()
     pod_templates: tuple[PodTemplate, ...] = ()
     job_templates: tuple[PodTemplate, ...] = ()
     start: StartInputs | None = None

@@ -118,12 +118,13 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         *,
         component_names: Sequence[str] | None,
         provider_id: pulumi.Input[str] | None,
+        pending_objects: pulumi.Input[object],
         opts: pulumi.ResourceOptions,
     ) -> None:
         """Declare the checks. They start when the block of `collecting_objects` ends.
 
-        `args` and `component_names` are fields of `CheckInputs`. `provider_id` is the ID of the program's Kubernetes
-        provider, if `connection` is derived from it.
+        `args`, `component_names` and `pending_objects` are fields of `CheckInputs`. `provider_id` is the ID of the
+        program's Kubernetes provider, if `connection` is derived from it.
         """
         self.connection = connection
         self.args = stored_form(args)
@@ -136,6 +137,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "objects": self._all_objects,
             "component_names": component_names,
             "provider_id": provider_id,
+            "pending_objects": pending_objects,
             **dict.fromkeys(("larger_claims", *OBSERVED_KEYS)),
         }
         # The inputs repeat those of the other resources, whose diffs show each change.

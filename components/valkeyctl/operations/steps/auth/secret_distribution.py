@@ -27,6 +27,7 @@ from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredSt
 from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.instance import PendingObject
 from valkeyctl.operations.inputs.props import AssignmentInputs, GroupInputs, SharedInputs, endpoint_outputs
 from valkeyctl.operations.steps.auth.pods import list_hashes, servers_using
 
@@ -137,7 +138,7 @@ def check(change: Change) -> None:
     for namespace in sorted({target.namespace for target in after} - {new.namespace}):
         with suppress(ApiForbiddenError):  # The deployer need not be allowed to read the namespace itself.
             if api.find(path_of("v1", "namespaces", None, namespace)) is None:
-                change.report_missing(_missing_namespace(namespace))
+                change.report_missing(_missing_namespace(namespace), PendingObject("Namespace", namespace))
     for target in after:
         with _explaining(target):
             target.find(api, new.owners)

@@ -27,6 +27,7 @@ from valkeyctl.kube.records.desired_state import CommonState
 from valkeyctl.kube.secrets import mounts_password_secret, password_in_use, password_restore_commands, read_credentials
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.instance import PendingObject
 from valkeyctl.operations.inputs.props import SharedInputs
 
 
@@ -56,7 +57,7 @@ def check(change: Change) -> None:
                 remedy="Revert `auth`, or copy the current password first:\n"
                 + password_restore_commands(new.namespace, pods, name, PASSWORD_KEY, owner=new.owner),
             ) from error
-        change.report_missing(error)
+        change.report_missing(error, PendingObject("Secret", name, new.namespace))
     if change.is_planning:
         change.engine.log_planned(
             f"switch to the password in Secret {name}: if it differs, the current one expires {GRACE_S:.0f} s after "
