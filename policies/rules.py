@@ -435,16 +435,16 @@ RULES: tuple[Rule, ...] = (
     ),
     Rule(
         "data-kept",
-        "Resources that hold data must not be deleted or replaced.",
-        "replacing a StatefulSet restarts all of its Pods together, and deleting a StatefulSet or a PVC can lose "
-        "its data",
+        "Resources that hold data must not be deleted or replaced, and a destroy must keep retained data.",
+        "replacing a StatefulSet restarts all of its Pods together, and deleting a StatefulSet, a PVC or their "
+        "namespace can lose the data",
         "revert the change. If it is intended, add the resource to `allowed` in the profile for this update only",
-        stack_check=data.deleted_or_replaced,
+        stack_check=data.endangered,
         reports_each_workload=True,
         needs_previous_state=True,
         limitations="replacements of explicitly named objects that no field change causes, such as a new provider or "
         "`replaceOnChanges`; use `protect` for those. With `--target`, the rule also reports removed resources that "
-        "the update would leave in place",
+        "the update would leave in place. It sees `retainOnDelete` on a Namespace only after the update that sets it",
         parameters={
             "allowed": _strings([], "The names of resources that may be deleted or replaced. `*` is a wildcard.")
         },

@@ -7,8 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
-from ..parsing import as_map, as_str, at, each, has_unknown
+from ..parsing import as_map, as_str, at, each, has_unknown, strings
 from ..pods import INSTANCE_LABEL, LONG_RUNNING, member_ordinal, neighbors, pod_labels, pod_spec
+from ..scope import applies_to_all, is_valkey
 from ..server_config import server_config
 from ..servers import data_containers, data_workloads, is_sentinel
 from .resources import is_persistent, may_be_persistent
@@ -35,6 +36,10 @@ _IMMUTABLE_FIELDS: Mapping[str, tuple[tuple[str, ...], ...]] = {
         ("spec", "volumeName"),
     ),
 }
+_NAMESPACE_REMEDY = (
+    "use `valkey_components.Namespace`, which keeps a namespace that has such data. If the namespace exists, follow "
+    "docs/how-to/use-components.md#replace-the-namespace-of-pulumi-kubernetes, because a direct replacement deletes it"
+)
 SLOT_ASSIGNMENT = "pulumi-python:dynamic/valkey:SlotAssignment"
 
 
@@ -132,13 +137,60 @@ def deleted_or_replaced(resources: Sequence[Resource], params: Params, context: 
             yield Violation(new, f"would be replaced because {', '.join(fields)} changed")
 
 
+def deleted_with_namespace(resources: Sequence[Resource], params: Params, context: Context) -> Iterator[Violation]:
+    """Report each Namespace of pulumi-kubernetes that contains retained volumes or backups, which a destroy deletes.
+
+    Pulumi does not pass retainOnDelete to a policy pack, so that option counts only once it is in the previous state.
+    """
+    for namespace in resources:
+        name = at(namespace.props, "metadata", "name")
+        if namespace.kind != "Namespace" or not namespace.is_kubernetes or not isinstance(name, str):
+            continue
+        inside = [one for one in resources if at(one.props, "metadata", "namespace") == name]
+        contents = sorted({data for one in inside if (data := _retained_data(one, params))})
+        old = _previous(namespace, context)
+        if not contents or namespace.matches_name(params["allowed"]) or (old is not None and old.retained):
+            continue
+        detail = f"would be deleted by `pulumi destroy`, together with the {' and '.join(contents)} in it"
+        yield Violation(namespace, detail, _NAMESPACE_REMEDY)
+
+
+def _retained_data(resource: Resource, params: Params) -> str:
+    """Name the data that outlives the resource in its namespace, or return "" if there is none."""
+    if not applies_to_all(params) and not is_valkey(resource):
+        return ""
+    if resource.kind == "PersistentVolumeClaim":
+        is_retained = at(resource.props, "metadata", "annotations", RECLAIM_ANNOTATION) == "Retain"
+        return "retained PVCs" if is_retained else ""
+    if resource.kind == "CronJob" and resource.is_from_component:
+        has_claim = strings(pod_spec(resource), "volumes", "persistentVolumeClaim", "claimName")
+        return "backups" if has_claim else ""
+    # The components declare the PVCs of their StatefulSets, and annotate those with the policy.
+    if resource.kind == "StatefulSet" and not resource.is_from_component:
+        has_claims = any(each(resource.props, "spec", "volumeClaimTemplates"))
+        policy = at(resource.props, "spec", "persistentVolumeClaimRetentionPolicy", "whenDeleted")
+        return "retained PVCs" if has_claims and policy in (None, "Retain") else ""
+    return ""
+
+
+def endangered(resources: Sequence[Resource], params: Params, context: Context) -> Iterator[Violation]:
+    """Report the data that this update would delete, and the retained data that a destroy would delete."""
+    yield from deleted_or_replaced(resources, params, context)
+    yield from deleted_with_namespace(resources, params, context)
+
+
+def _previous(resource: Resource, context: Context) -> Resource | None:
+    """Return the resource as it is in the previous state, also under an alias, or None if it is new."""
+    state = context.previous_state()
+    return next((state[urn] for urn in (resource.urn, *resource.aliases) if urn in state), None)
+
+
 def slots_moved(resource: Resource, params: Params, context: Context) -> Iterator[Violation]:
     """Report a slot layout change that migrates more than `maxSlots` slots."""
     if resource.type != SLOT_ASSIGNMENT:
         return
     planned = at(resource.props, "layout")
-    state = context.previous_state()
-    old = next((state[urn] for urn in (resource.urn, *resource.aliases) if urn in state), None)
+    old = _previous(resource, context)
     if old is None or has_unknown(planned):
         return
     previous = at(old.props, "planned_layout") or at(old.props, "layout")

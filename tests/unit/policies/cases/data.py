@@ -31,12 +31,21 @@ def cron_job(name: str = "cache-backup", *, suspend: object = False) -> Resource
     return resource("CronJob", name, {"spec": {"schedule": "0 3 * * *", "suspend": suspend}})
 
 
+def backup_job(volume: dict[str, object]) -> Resource:
+    template = {"spec": {"template": {"spec": {"volumes": [volume]}}}}
+    job = resource("CronJob", "cache-backup", {"spec": {"jobTemplate": template}})
+    return replace(job, urn=f"urn:pulumi:x::team::valkey:index:Cluster${job.type}::cache-backup")
+
+
 NAMESPACE = namespace("data")
 VOLUME = resource(
     "PersistentVolume", "disk", {"metadata": {"name": "disk"}, "spec": {"claimRef": {"namespace": "data", "name": "c"}}}
 )
 WITH_PVC = statefulset(spec=pod_spec(volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "c"}}]))
 COMPONENT = replace(statefulset(), urn="urn:pulumi:x::team::valkey:index:Cluster$kubernetes:apps/v1:StatefulSet::cache")
+RETAINED_CLAIM = with_value(claim(), ("metadata", "annotations"), {"valkeyctl/reclaim-policy": "Retain"})
+DELETED_CLAIM = with_value(claim(), ("metadata", "annotations"), {"valkeyctl/reclaim-policy": "Delete"})
+OUR_NAMESPACE = Resource("urn:data", "pulumi-python:dynamic/valkey:Namespace", "data", {"namespace": "data"})
 THIRDS = {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
 HALVES = {"s0": "0-8191", "s1": "8192-16383"}
 
@@ -121,6 +130,12 @@ BAD: Cases = {
             [statefulset(podManagementPolicy="OrderedReady")], ["spec.podManagementPolicy"], before=[statefulset()]
         ),
         "Namespace deleted": Case([statefulset()], ["would be deleted"], before=[statefulset(), NAMESPACE]),
+        "retained PVC in a Namespace": Case([NAMESPACE, COMPONENT, RETAINED_CLAIM], ["with the retained PVCs in it"]),
+        "backups on a PVC in a Namespace": Case(
+            [NAMESPACE, COMPONENT, backup_job({"persistentVolumeClaim": {"claimName": "mine"}})],
+            ["with the backups in it"],
+        ),
+        "claim template in a Namespace": Case([NAMESPACE, statefulset()], ["retained PVCs"], before=[NAMESPACE]),
         "PersistentVolume deleted": Case([WITH_PVC], ["would be deleted"], before=[WITH_PVC, VOLUME]),
     },
     "slots-moved": {
@@ -190,6 +205,13 @@ GOOD: Cases = {
             [replace(claim(storageClassName="slow"), ignore_changes=["spec.storageClassName"])], before=[claim()]
         ),
         "retain_on_delete": Case([STACK], before=[replace(claim(), retained=True)]),
+        "Namespace of the components": Case([OUR_NAMESPACE, COMPONENT, RETAINED_CLAIM]),
+        "Namespace with retain_on_delete": Case(
+            [NAMESPACE, COMPONENT, RETAINED_CLAIM], before=[replace(NAMESPACE, retained=True)]
+        ),
+        "Namespace listed in allowed": Case([NAMESPACE, COMPONENT, RETAINED_CLAIM], params={"allowed": ["data"]}),
+        "Namespace of an application": Case([namespace("shop"), COMPONENT, RETAINED_CLAIM], params={"scope": "all"}),
+        "Namespace without retained data": Case([NAMESPACE, COMPONENT, DELETED_CLAIM, backup_job({"emptyDir": {}})]),
         "new StatefulSet": Case([statefulset()]),
         "Sentinels deleted": Case([STACK], before=sentinels(3.0)),
     },
