@@ -6,6 +6,7 @@ nav:
   - Start:
       - Overview: README.md
       - docs/tutorial.md
+      - Comparison: docs/comparison.md
       - Index and glossary: docs/README.md
       - CHANGELOG.md
   - How-to guides: docs/how-to/

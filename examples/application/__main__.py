@@ -7,14 +7,11 @@ receives the name of the connection Secret. Pulumi derives the order of creation
 import pulumi
 import pulumi_kubernetes as kubernetes
 
-from valkey_components import ValkeyReplica
+from valkey_components import Namespace, ValkeyReplica
 
 config = pulumi.Config()
 
-namespace = kubernetes.core.v1.Namespace(
-    "shop",
-    metadata={"name": config.require("namespace"), "labels": {"pod-security.kubernetes.io/enforce": "restricted"}},
-)
+shop = Namespace("shop", namespace=config.require("namespace"))
 storage_class = kubernetes.storage.v1.StorageClass.get("storage", config.require("storageClass"))
 # The registry could also be the output of a pull-through cache, or of another stack.
 image = pulumi.Output.concat(config.require("registry"), "/valkey/valkey:9.1.5")
@@ -22,10 +19,10 @@ image = pulumi.Output.concat(config.require("registry"), "/valkey/valkey:9.1.5")
 valkey = ValkeyReplica(
     "carts",
     {
-        "namespace": namespace.metadata.name,
+        "namespace": shop.namespace,
         "image": image,
         "replicas": 1,
-        # `pulumi destroy` deletes the namespace, and with it the volumes. To keep data, retain both.
+        # Without `reclaim_policy`, `pulumi destroy` keeps the volumes, and the namespace with them.
         "persistence": {"size": "1Gi", "storage_class_name": storage_class.metadata.name, "reclaim_policy": "Delete"},
     },
 )

@@ -5,6 +5,8 @@ from pathlib import Path
 
 CHECKOUT = Path(__file__).parents[2]
 MAX_LINE_LENGTH = 200
+#: As `wc -w` counts them, with code and tables.
+MAX_README_WORDS = 900
 #: A number with leading zeros, or one that does not follow a space.
 OTHER_ADR_CITATION = re.compile(r"\bADR(?: 0|-?\d)")
 
@@ -24,6 +26,11 @@ def test_readme_and_guides_have_no_long_lines() -> None:
     lines = lines_of("README.md", "docs/how-to/*.md")
     too_long = [place for place, line in lines.items() if len(line) > MAX_LINE_LENGTH]
     assert too_long == [], "break the paragraph, or move the explanation from the cell to below its table"
+
+
+def test_readme_is_short() -> None:
+    words = (CHECKOUT / "README.md").read_text().split()
+    assert len(words) <= MAX_README_WORDS, "move text to a page in docs/, and link to it"
 
 
 def test_adrs_are_cited_by_their_plain_number() -> None:

@@ -1,49 +1,89 @@
-"""The examples in the README and the recommended specs deploy what their text says."""
+"""The examples in the README and the guides, and the recommended specs, deploy what their text says."""
 
-import re
-import runpy
+import json
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pulumi
+import pulumi_kubernetes as kubernetes
 import pytest
 import yaml
 
 from tests.golden.render import record_config
-from tests.unit.components.recording import record
+from tests.support.markdown import code_block, code_blocks
+from tests.unit.components.recording import Program, record
+from valkey_components import Namespace, ValkeyReplica
 
 CHECKOUT = Path(__file__).parents[3]
+GUIDE = "docs/how-to/use-components.md"
 
 
-def code_block(page: str, heading: str, language: str) -> str:
-    """Return the first code block in `language` after `heading`."""
-    section = (CHECKOUT / page).read_text().partition(f"# {heading}\n")[2]
-    return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)[0]
-
-
-def test_readme_program_deploys_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    main = tmp_path / "__main__.py"
-    main.write_text(code_block("README.md", "Use it from Python", "python"))
+def run_example(source: str, given: Callable[[], dict[str, Any]] = dict) -> Program:
+    """Run a program to its end. `given` creates its initial global variables, and its exports become the outputs."""
     exports: dict[str, Any] = {}
-    monkeypatch.setattr(pulumi, "export", exports.__setitem__)
 
     def run() -> dict[str, Any]:
-        runpy.run_path(str(main))
+        exec(source, given())  # noqa: S102 - the examples of this repository
         return exports
 
-    program = record(run)
+    with mock.patch.object(pulumi, "export", exports.__setitem__):
+        return record(run)
+
+
+def names_in_the_prose() -> dict[str, Any]:
+    """Return what the guide's fragments leave to the reader: the imports, and the resources that its text names."""
+    return {
+        "pulumi": pulumi,
+        "Namespace": Namespace,
+        "ValkeyReplica": ValkeyReplica,
+        "cluster": kubernetes.Provider("given"),
+        "data": Namespace("given"),
+        "mirror": SimpleNamespace(url=pulumi.Output.from_input("mirror.example")),
+        "secret": kubernetes.core.v1.Secret("given", metadata={"name": "password"}),
+        "storage_class": kubernetes.storage.v1.StorageClass("given", metadata={"name": "fast"}, provisioner="disk"),
+    }
+
+
+#: The unit test in the guide sets its own mocks, and has a test of its own below.
+PYTHON_EXAMPLES = [
+    pytest.param(source, id=f"{page}-{number}")
+    for page in ("README.md", GUIDE)
+    for number, source in enumerate(code_blocks(page, "python"))
+    if "unittest" not in source
+]
+
+
+@pytest.mark.parametrize("source", PYTHON_EXAMPLES)
+def test_python_example_runs_to_its_end(source: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PULUMI_CONFIG", json.dumps({"valkey:workerPassword": "a password"}))
+    is_whole_program = source.startswith("import pulumi")
+    # Mocks generate no names.
+    named = source.replace('"passwords",\n    metadata={', '"passwords",\n    metadata={"name": "passwords", ')
+    program = run_example(named, dict if is_whole_program else names_in_the_prose)
+    assert [one for one in program if one.name != "given"]
+    assert program.warnings == []
+    deleting = [one for one in program if one.type == "kubernetes:core/v1:Namespace" and not one.retain_on_delete]
+    assert deleting == [], "a destroy would delete the retained PVCs"
+
+
+def test_readme_program_deploys_a_cluster() -> None:
+    program = run_example(code_block("README.md", "Use it from Python", "python"))
     shards = [shard.inputs for shard in program.of("StatefulSet")]
     assert [shard["spec"]["replicas"] for shard in shards] == [2, 2, 2]
     assert {shard["metadata"]["namespace"] for shard in shards} == {"shop"}
+    assert [claim.retain_on_delete for claim in program.of("PersistentVolumeClaim")] == [True] * 6
+    assert "Namespace shop" in program.below("StatefulSet sessions-s0")
     assert program.outputs == {"secret": "sessions-connection"}
-    assert program.warnings == []
 
 
 def test_unit_test_of_the_guide_passes(tmp_path: Path) -> None:
     """It gets a process of its own, because it sets the mocks on import."""
-    source = code_block("docs/how-to/use-components.md", "Test your program", "python")
+    source = code_block(GUIDE, "Test your program", "python")
     (tmp_path / "test_cache.py").write_text(source)
     result = subprocess.run(
         [sys.executable, "-m", "unittest"], cwd=tmp_path, capture_output=True, text=True, check=False
@@ -67,15 +107,15 @@ def resources_of(**spec: Any) -> int:
     return len(program.resources) - 2
 
 
-def test_readme_counts_the_resources_of_an_instance() -> None:
+def test_comparison_counts_the_resources_of_an_instance() -> None:
     cluster = resources_of(architecture="cluster")
     failover = resources_of(architecture="failover")
     replica = resources_of(architecture="replica")
     per_shard = resources_of(architecture="cluster", shards=4) - cluster
     per_pod = (resources_of(architecture="cluster", persistence={"size": "1Gi"}) - cluster) / 9
-    readme = " ".join((CHECKOUT / "README.md").read_text().split())
-    assert f"{cluster} Pulumi resources as a `cluster`, {failover} as `failover` and {replica} as `replica`" in readme
-    assert f"Each further shard adds {per_shard}, and `persistence` adds {per_pod:g} per Pod" in readme
+    page = " ".join((CHECKOUT / "docs/comparison.md").read_text().split())
+    assert f"{cluster} Pulumi resources as a `cluster`, {failover} as `failover` and {replica} as `replica`" in page
+    assert f"Each further shard adds {per_shard}, and `persistence` adds {per_pod:g} per Pod" in page
 
 
 def test_spec_for_a_redis_failover_is_valid_with_a_source_without_password() -> None:
