@@ -7,9 +7,11 @@ depends on another argument through `Inputs.derive`. See ADR 28.
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import pulumi
@@ -20,6 +22,7 @@ from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 from valkeyctl.providers.resources.base import as_field
 from valkeyctl.providers.resources.preflight import Preflight
+from valkeyctl.version import VERSION
 
 from .args.deferred import Deferred, UnresolvedError, given_fields, is_output, is_plain, resolver
 from .args.instance import Location
@@ -113,6 +116,15 @@ class Inputs(Generic[ArgsT_co]):
         Pass it to `args_of`. If the function returns None, the field has its default value.
         """
         return as_field(self.derive(lambda: encode(function())))
+
+    def digest(self) -> str:
+        """Return a hash of the arguments and of this release, like `field`. It leaves out how to reach the objects."""
+
+        def compute() -> str:
+            values = self.spec.model_dump(mode="json", exclude={"namespace", "connection"})
+            return sha256(json.dumps([VERSION, values], sort_keys=True).encode()).hexdigest()[:16]
+
+        return self.field(compute)
 
     def read(self, function: Callable[[], T]) -> pulumi.Input[T]:
         """Return the result of `function` like `derive`, but as a plain value if it reads no Output."""

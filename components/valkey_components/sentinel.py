@@ -215,6 +215,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             tls=field(lambda: preflight_input(args.networking, name, dns_names)),
             cluster_domain=field(lambda: args.networking.cluster_domain),
             paused=False,
+            spec_digest=inputs.digest(),
         )
 
     def _create_children(self, context: InstanceContext) -> None:

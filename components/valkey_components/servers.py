@@ -272,6 +272,7 @@ class Servers(Generic[ArgsT_co]):
             allow_downtime=args.may_stop_pods,
             client_secret=field(lambda: {"secretName": self.password.name, "key": self.password.key}),
             has_bootstrap=args.bootstrap_job is not None,
+            spec_digest=self.inputs.digest(),
         )
         return {**update, **checks}
 

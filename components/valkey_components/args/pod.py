@@ -22,6 +22,7 @@ from valkeyctl.kube.labels import (
     MANAGER,
     NAME_LABEL,
     NO_PRUNE_ANNOTATIONS,
+    NO_RELOAD_ANNOTATIONS,
     PART_OF_LABEL,
     SERVER_CONTAINER,
     SERVICE_LABEL,
@@ -90,8 +91,9 @@ class ObjectMetadata(Model):
 
     @property
     def added_metadata(self) -> AddedMetadata:
-        """Both keys, with the annotations for Argo CD unless `annotations` overrides them."""
-        both = {"labels": self.labels, "annotations": {**NO_PRUNE_ANNOTATIONS, **self.annotations}}
+        """Both keys, with the annotations for Argo CD and Reloader unless `annotations` overrides them."""
+        annotations = {**NO_PRUNE_ANNOTATIONS, **NO_RELOAD_ANNOTATIONS, **self.annotations}
+        both = {"labels": self.labels, "annotations": annotations}
         return {key: entries for key, entries in both.items() if entries}
 
 

@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import Object, owner_of
-from valkeyctl.kube.labels import CERT_MANAGER_API, INSTANCE_LABEL, NAME_LABEL
-from valkeyctl.kube.managed_fields import manual_changes
+from valkeyctl.kube.api.errors import ApiNotFoundError, KubeError
+from valkeyctl.kube.api.objects import Object, owner_of, path_of
+from valkeyctl.kube.labels import (
+    CERT_MANAGER_API,
+    INSTANCE_LABEL,
+    NAME_LABEL,
+    ORDINAL_LABEL,
+    SHARD_LABEL,
+    primary_service_name,
+    replicas_service_name,
+)
+from valkeyctl.kube.managed_fields import ManualChange, comparable_changes, recreators
 from valkeyctl.kube.ownership import ObjectRef, kind_path
+from valkeyctl.kube.revert_dry_run import effective_changes
 from valkeyctl.kube.stray_endpoints import find_stray_slices
-from valkeyctl.operations.steps.manual_changes import describe
+from valkeyctl.operations.steps.manual_changes import describe, describe_writers
 
 OBJECTS_UNCHANGED = "ObjectsUnchanged"
 #: The reason of a change that sends clients to the wrong Pods. The instance is then not Ready.
@@ -34,46 +44,96 @@ KINDS = {
 }
 #: `status` lists these kinds anyway, and an equal request shares that response.
 _LISTED_IN_FULL = ("CronJob", "Deployment", "StatefulSet", "PodDisruptionBudget")
+#: The end of the name of a Service that leads to one member or one Sentinel.
+_POD_SUFFIX = re.compile(r"-(?:s(?P<shard>\d+)|sentinel)-(?P<ordinal>\d+)")
 
 
 def change_conditions(api: Api, namespace: str, instance: str, owner: str) -> list[Condition]:
-    """Return a false condition for each object of `owner` with manual changes. Skips a kind that cannot be listed."""
+    """Return a false condition for each object of `owner` with manual changes. Needs no permission to write.
+
+    One unknown condition names the kinds that cannot be listed, and one the objects that were recreated.
+    """
     kinds = [(api_version, kind) for api_version, names in KINDS.items() for kind in names]
     with ThreadPoolExecutor(max_workers=len(kinds)) as pool:
-        listed = pool.map(partial(_list_kind, api, namespace, instance), kinds)
+        lists = pool.map(partial(_list_kind, api, namespace, instance), kinds)
         stray = list(_stray_conditions(api, namespace, instance))
-    conditions: list[Condition] = []
-    for ref, item in (pair for objects in listed for pair in objects.items()):
-        if owner_of(item) == owner and (changes := manual_changes(item)):
-            has_changed_selector = ref.kind == "Service" and any(one.is_within("spec", "selector") for one in changes)
-            is_misrouted = has_changed_selector and not _is_selector_restored(api, namespace, instance, ref.name)
-            reason = WRONG_ENDPOINTS if is_misrouted else "ManualChange"
-            message = f"{describe(ref, changes)}. Run `pulumi up` to revert it"
-            conditions.append(Condition(OBJECTS_UNCHANGED, Status.FALSE, reason, message))
+        listed = dict(zip(kinds, lists, strict=True))
+        objects = {ref: item for one in listed.values() for ref, item in (one or {}).items() if owner_of(item) == owner}
+        results = pool.map(partial(_object_condition, api, namespace, instance), objects, objects.values())
+    conditions = [condition for condition in results if condition is not None]
     # While the selector is still there, its endpoints need no line of their own.
-    names_selector = any(condition.reason == WRONG_ENDPOINTS for condition in conditions)
-    return conditions if names_selector else [*conditions, *stray]
+    if not any(condition.reason == WRONG_ENDPOINTS for condition in conditions):
+        conditions += stray
+    if recreated := {ref: managers for ref, item in objects.items() if (managers := recreators(item))}:
+        message = f"cannot check {describe_writers(recreated)}. Run `pulumi up` to take back these objects"
+        conditions.append(Condition(OBJECTS_UNCHANGED, Status.UNKNOWN, "Recreated", message))
+    if unlisted := [kind for (_, kind), found in listed.items() if found is None]:
+        message = f"cannot list these kinds to check them for manual changes: {', '.join(unlisted)}"
+        conditions.append(Condition(OBJECTS_UNCHANGED, Status.UNKNOWN, "NotListed", message))
+    return conditions
 
 
-def _is_selector_restored(api: Api, namespace: str, instance: str, service: str) -> bool:
-    """Return whether a Service of all members selects them again. A field that was changed back keeps its manager."""
-    if service in (instance, f"{instance}-headless"):
-        with suppress(KubeError):
-            spec = api.get(kind_path("v1", "Service", namespace, service))["spec"]
-            return spec.get("selector") == {NAME_LABEL: "valkey", INSTANCE_LABEL: instance}
+def _object_condition(api: Api, namespace: str, instance: str, ref: ObjectRef, item: Object) -> Condition | None:
+    path = kind_path(ref.api_version, ref.kind, namespace, ref.name)
+    candidates = comparable_changes(item)
+    selectors = [one for one in candidates if ref.kind == "Service" and one.is_within("spec", "selector")]
+    is_misrouted = bool(selectors) and _has_wrong_selector(api, path, instance)
+    changes = _confirmed(api, path, candidates)
+    if is_misrouted:
+        changes = list(dict.fromkeys((*selectors, *changes)))
+    if not changes:
+        return None
+    message = f"{describe(ref, changes)}. Run `pulumi up` to revert it"
+    return Condition(OBJECTS_UNCHANGED, Status.FALSE, WRONG_ENDPOINTS if is_misrouted else "ManualChange", message)
+
+
+def _confirmed(api: Api, path: str, candidates: list[ManualChange]) -> list[ManualChange]:
+    """Return the changes that have an effect. Without a dry run, leave out those that may only have been copied."""
+    try:
+        return effective_changes(api, path, candidates)
+    except KubeError:
+        return [change for change in candidates if not change.is_copied]
+
+
+def _has_wrong_selector(api: Api, path: str, instance: str) -> bool:
+    """Return whether the Service is known to select other Pods. A field that was changed back keeps its manager."""
+    with suppress(KubeError):
+        service = api.get(path)
+        return (service["spec"].get("selector") or {}) != _declared_selector(service["metadata"], instance)
     return False
 
 
-def _list_kind(api: Api, namespace: str, instance: str, kind: tuple[str, str]) -> dict[ObjectRef, Object]:
-    with suppress(KubeError):
-        query = {"labelSelector": f"{INSTANCE_LABEL}={instance}"}
+def _declared_selector(metadata: Object, instance: str) -> Mapping[str, str]:
+    """Return the selector that the components give the Service with this metadata."""
+    if metadata["name"] in (primary_service_name(instance), replicas_service_name(instance)):
+        return {}
+    selector = {NAME_LABEL: metadata["labels"].get(NAME_LABEL), INSTANCE_LABEL: instance}
+    if pod := _POD_SUFFIX.fullmatch(metadata["name"].removeprefix(instance)):
+        selector |= {SHARD_LABEL: pod["shard"], ORDINAL_LABEL: pod["ordinal"]}
+    return {label: value for label, value in selector.items() if value is not None}
+
+
+def _list_kind(api: Api, namespace: str, instance: str, kind: tuple[str, str]) -> dict[ObjectRef, Object] | None:
+    """Return the instance's objects of one kind, or None if there may be some that cannot be listed."""
+    query = {"labelSelector": f"{INSTANCE_LABEL}={instance}"}
+    try:
         items = api.items(kind_path(*kind, namespace), query, metadata_only=kind[1] not in _LISTED_IN_FULL)
-        return {ObjectRef(*kind, item["metadata"]["name"]): item for item in items}
-    return {}
+    except ApiNotFoundError:
+        return {}
+    except KubeError:
+        return None if _may_be_served(api, kind[0]) else {}
+    return {ObjectRef(*kind, item["metadata"]["name"]): item for item in items}
+
+
+def _may_be_served(api: Api, api_version: str) -> bool:
+    """Return False if the Kubernetes cluster lacks the API. RBAC also forbids a kind whose CRD is not installed."""
+    with suppress(KubeError):
+        return api.find(path_of(api_version, "").removesuffix("/")) is not None
+    return True
 
 
 def _stray_conditions(api: Api, namespace: str, instance: str) -> Iterator[Condition]:
     with suppress(KubeError):
         for service in find_stray_slices(api, namespace, instance):
-            message = f"Service {service} still has the endpoints of a removed selector. Run `pulumi up` to delete them"
+            message = f"Service {service} has the endpoints of an added selector. Run `pulumi up` to delete them"
             yield Condition(OBJECTS_UNCHANGED, Status.FALSE, WRONG_ENDPOINTS, message)

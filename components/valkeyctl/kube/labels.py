@@ -56,6 +56,9 @@ NO_PRUNE_ANNOTATIONS = {
     "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
     "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
 }
+#: On every object except the connection Secrets, which applications may watch. Reloader would otherwise change the Pod
+#: template with each ConfigMap or Secret that the Pods mount, although the agents load those without a restart.
+NO_RELOAD_ANNOTATIONS = {"reloader.stakater.com/ignore": "true"}
 #: On an object with a Pod's address. After a restore by Velero, the address would lead to the original or to any Pod.
 NO_BACKUP_LABELS = {"velero.io/exclude-from-backup": "true"}
 

@@ -12,7 +12,7 @@ from valkeyctl.operations.apply.cleanup import delete_leftovers
 from valkeyctl.operations.apply.preparation.sequence import prepare_creation, prepare_update
 from valkeyctl.operations.check import chain
 from valkeyctl.operations.check.lost import is_lost
-from valkeyctl.operations.inputs.change import Change, parse_preflight
+from valkeyctl.operations.inputs.change import Change, parse_preflight, without_digest
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.operations.observe.temporary_replicas import has_leftover_copies
 from valkeyctl.operations.report.preflight import preview
@@ -88,7 +88,7 @@ class PreflightProvider(Provider):
         """
         replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
-        if replaces or is_unknown(news):
+        if replaces or is_unknown(without_digest(news)):
             return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
         has_pending_steps = preview(_change(olds, news, request))
         return dynamic.DiffResult(changes=differs or has_pending_steps, replaces=[])

@@ -9,6 +9,7 @@ from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube, Object
 
 DEPLOYER = "valkey-deployer"
+CLUSTER_ROLES = "/apis/rbac.authorization.k8s.io/v1/clusterroles"
 
 
 def documented_role(name: str = DEPLOYER) -> Object:

@@ -28,11 +28,18 @@ _NEW_PODS = {"apiGroups": [""], "operations": ["CREATE"], "resources": ["pods"]}
 
 @contextmanager
 def patching_pods(
-    kube: Kube, namespace: str, folder: Path, patch: Callable[[Object], list[Object]], rule: Object = _NEW_PODS
+    kube: Kube,
+    namespace: str,
+    folder: Path,
+    patch: Callable[[Object], list[Object]],
+    rule: Object = _NEW_PODS,
+    *,
+    suffix: str = "",
 ) -> Generator[None]:
     """Apply the JSON patch that `patch` returns to each Pod that is created in `namespace` during the block.
 
-    The webhook runs in this process, and keeps its certificates in `folder`. `rule` selects other requests.
+    The webhook runs in this process, and keeps its certificates in `folder`. `rule` selects other requests. A second
+    webhook in the same namespace needs a `suffix` for its name.
     """
 
     class Handler(BaseHTTPRequestHandler):
@@ -63,13 +70,13 @@ def patching_pods(
                 "caBundle": base64.b64encode(authority.ca.read_bytes()).decode(),
             },
         }
-        kube.request("POST", _WEBHOOKS, {"metadata": {"name": namespace}, "webhooks": [webhook]})
+        kube.request("POST", _WEBHOOKS, {"metadata": {"name": f"{namespace}{suffix}"}, "webhooks": [webhook]})
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
             yield
         finally:
             server.shutdown()
-            kube.request("DELETE", f"{_WEBHOOKS}/{namespace}")
+            kube.request("DELETE", f"{_WEBHOOKS}/{namespace}{suffix}")
 
 
 @contextmanager

@@ -177,7 +177,6 @@ def test_changes_of_every_client_are_reverted(stack: Stack, kube: Kube) -> None:
     assert sorted(re.findall(r"revert manual changes to (\S+ \S+):", lines)) == [
         "ConfigMap cache-config",
         "CronJob orders-backup",
-        "NetworkPolicy orders",
         "NetworkPolicy orders-backup",
         "PodDisruptionBudget sessions",
         "Role cache-agent",
@@ -185,6 +184,7 @@ def test_changes_of_every_client_are_reverted(stack: Stack, kube: Kube) -> None:
         "ServiceAccount cache-agent",
         "StatefulSet orders-sentinel",
     ]
+    assert "take back NetworkPolicy orders (written by kubectl" in lines
     assert "spec.ports[port=8080,protocol=TCP] (by argocd)" in lines
     assert "hush-hush" not in preview.output
     assert not ROLLOUT.search(lines)

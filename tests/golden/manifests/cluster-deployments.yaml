@@ -69,6 +69,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -87,6 +88,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -121,7 +123,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 3bfe73690148b586+25ce4f042fcce929
+        valkeyctl/revision: 1d772d1e923fe2a4+ef0ac88ed02c7e59
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -184,7 +186,6 @@ spec:
         - name: POD_HOST
           value: cache-s0-0.cache-headless.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -210,7 +211,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -230,7 +230,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -268,7 +267,6 @@ spec:
               key: _exporter
               name: cache-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -378,13 +376,11 @@ spec:
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         livenessProbe:
           failureThreshold: 6
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
@@ -554,6 +550,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -588,7 +585,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 3bfe73690148b586+25ce4f042fcce929
+        valkeyctl/revision: 1d772d1e923fe2a4+ef0ac88ed02c7e59
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -651,7 +648,6 @@ spec:
         - name: POD_HOST
           value: cache-s0-1.cache-headless.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -677,7 +673,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -697,7 +692,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -735,7 +729,6 @@ spec:
               key: _exporter
               name: cache-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -845,13 +838,11 @@ spec:
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         livenessProbe:
           failureThreshold: 6
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
@@ -1020,6 +1011,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -1058,6 +1050,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -1085,6 +1078,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -1177,6 +1171,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -1203,6 +1198,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -1231,6 +1227,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster
@@ -1261,6 +1258,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: cluster

@@ -68,6 +68,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
   labels:
     app.kubernetes.io/component: cluster
@@ -85,6 +86,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
   labels:
     app.kubernetes.io/component: cluster
@@ -124,6 +126,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
     valkeyctl/reclaim-policy: Delete
     valkeyctl/storage: '{"storageClassName": null}'
@@ -151,6 +154,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
     valkeyctl/reclaim-policy: Delete
     valkeyctl/storage: '{"storageClassName": null}'
@@ -177,6 +181,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
   labels:
     app.kubernetes.io/component: cluster
@@ -204,6 +209,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
   labels:
     app.kubernetes.io/component: cluster
@@ -299,6 +305,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
   labels:
     app.kubernetes.io/component: cluster
@@ -325,6 +332,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
   labels:
     app.kubernetes.io/component: cluster
@@ -353,6 +361,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
   labels:
     app.kubernetes.io/component: cluster
@@ -383,6 +392,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
   labels:
     app.kubernetes.io/component: cluster
@@ -401,6 +411,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/archive
     valkeyctl/storage: '{"storageClassName": null}'
   labels:
@@ -431,7 +442,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 0b6d02dd8391abf5+62d6d8d4b7026840
+        valkeyctl/revision: 79cf30529d776dfb+2c3cf9d812afe78b
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -493,7 +504,6 @@ spec:
         - name: POD_HOST
           value: $(POD_NAME).archive-headless.$(POD_NAMESPACE).svc
         image: valkey/valkey:8.1.13
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -519,7 +529,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -539,7 +548,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -577,7 +585,6 @@ spec:
               key: _exporter
               name: archive-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -690,13 +697,11 @@ spec:
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         livenessProbe:
           failureThreshold: 6
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5

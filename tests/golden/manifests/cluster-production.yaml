@@ -8,6 +8,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -110,6 +111,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -127,6 +129,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -138,12 +141,12 @@ metadata:
   namespace: shop
 spec:
   concurrencyPolicy: Forbid
-  failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
       annotations:
         argocd.argoproj.io/compare-options: IgnoreExtraneous
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        reloader.stakater.com/ignore: 'true'
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: catalog
@@ -168,6 +171,7 @@ spec:
             argocd.argoproj.io/sync-options: Prune=false,Delete=false
             example.com/owner: payments
             linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
           labels:
             app.kubernetes.io/component: backup
             app.kubernetes.io/instance: catalog
@@ -270,7 +274,6 @@ spec:
             - name: HTTPS_PROXY
               value: http://proxy:3128
             image: registry.example.com/docker-hub/library/python:3.13-slim
-            imagePullPolicy: IfNotPresent
             name: job
             resources:
               limits:
@@ -317,7 +320,6 @@ spec:
             - /usr/local/bin/rclone
             - /opt/rclone
             image: registry.example.com/docker-hub/rclone/rclone:1.76.1
-            imagePullPolicy: IfNotPresent
             name: rclone
             resources:
               limits:
@@ -421,6 +423,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -432,12 +435,12 @@ metadata:
   namespace: shop
 spec:
   concurrencyPolicy: Forbid
-  failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
       annotations:
         argocd.argoproj.io/compare-options: IgnoreExtraneous
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        reloader.stakater.com/ignore: 'true'
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: catalog
@@ -462,6 +465,7 @@ spec:
             argocd.argoproj.io/sync-options: Prune=false,Delete=false
             example.com/owner: payments
             linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
           labels:
             app.kubernetes.io/component: backup
             app.kubernetes.io/instance: catalog
@@ -552,7 +556,6 @@ spec:
             - name: HTTPS_PROXY
               value: http://proxy:3128
             image: registry.example.com/docker-hub/library/python:3.13-slim
-            imagePullPolicy: IfNotPresent
             name: job
             resources:
               limits:
@@ -595,7 +598,6 @@ spec:
             - /usr/local/bin/rclone
             - /opt/rclone
             image: registry.example.com/docker-hub/rclone/rclone:1.76.1
-            imagePullPolicy: IfNotPresent
             name: rclone
             resources:
               limits:
@@ -661,7 +663,6 @@ spec:
             - name: JE_MALLOC_CONF
               value: lg_extent_max_active_fit:32
             image: registry.example.com/docker-hub/valkey/valkey:9.1.5
-            imagePullPolicy: IfNotPresent
             name: scratch
             resources:
               limits:
@@ -754,6 +755,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -792,6 +794,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -818,6 +821,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": "fast"}'
@@ -846,6 +850,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": "fast"}'
@@ -874,6 +879,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": "fast"}'
@@ -901,6 +907,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -929,6 +936,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -1043,6 +1051,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -1089,6 +1098,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -1114,6 +1124,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -1140,6 +1151,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -1168,6 +1180,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -1198,6 +1211,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -1216,6 +1230,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
   labels:
     app.kubernetes.io/component: cluster
@@ -1234,6 +1249,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/catalog
     valkeyctl/storage: '{"storageClassName": "fast"}'
   labels:
@@ -1265,7 +1281,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: 2224a8fcb7221cd0+e7412fac2c4a1e0c
+        valkeyctl/revision: d8ee1768584cb985+01d873718b414892
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1327,7 +1343,6 @@ spec:
         - name: VALKEY_TLS
           value: /etc/valkey-tls
         image: registry.example.com/docker-hub/valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -1353,7 +1368,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -1373,7 +1387,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -1422,7 +1435,6 @@ spec:
               key: _exporter
               name: catalog-system
         image: registry.example.com/docker-hub/oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1561,13 +1573,11 @@ spec:
         - name: SPEC_MEMORY_LIMIT
           value: '4294967296'
         image: registry.example.com/docker-hub/library/python:3.13-slim
-        imagePullPolicy: IfNotPresent
         livenessProbe:
           failureThreshold: 6
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5

@@ -69,6 +69,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
   labels:
     app.kubernetes.io/component: cluster
@@ -86,6 +87,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
   labels:
     app.kubernetes.io/component: cluster
@@ -124,6 +126,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
   labels:
     app.kubernetes.io/component: cluster
@@ -151,6 +154,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
   labels:
     app.kubernetes.io/component: cluster
@@ -254,6 +258,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
   labels:
     app.kubernetes.io/component: cluster
@@ -280,6 +285,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
   labels:
     app.kubernetes.io/component: cluster
@@ -308,6 +314,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
   labels:
     app.kubernetes.io/component: cluster
@@ -338,6 +345,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
   labels:
     app.kubernetes.io/component: cluster
@@ -356,6 +364,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
     valkeyctl/storage: 'null'
   labels:
@@ -386,7 +395,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 0c9bd79f8fa0b226+00529f88ef6f236f
+        valkeyctl/revision: e35d33829006f8dc+93bbd20127536ecc
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -448,7 +457,6 @@ spec:
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -474,7 +482,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -494,7 +501,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -532,7 +538,6 @@ spec:
               key: _exporter
               name: sessions-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -641,13 +646,11 @@ spec:
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         livenessProbe:
           failureThreshold: 6
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
@@ -818,6 +821,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
     valkeyctl/storage: 'null'
   labels:
@@ -848,7 +852,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 0c9bd79f8fa0b226+00529f88ef6f236f
+        valkeyctl/revision: e35d33829006f8dc+93bbd20127536ecc
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -910,7 +914,6 @@ spec:
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -936,7 +939,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -956,7 +958,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -994,7 +995,6 @@ spec:
               key: _exporter
               name: sessions-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1103,13 +1103,11 @@ spec:
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         livenessProbe:
           failureThreshold: 6
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
@@ -1280,6 +1278,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
     valkeyctl/storage: 'null'
   labels:
@@ -1310,7 +1309,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 0c9bd79f8fa0b226+00529f88ef6f236f
+        valkeyctl/revision: e35d33829006f8dc+93bbd20127536ecc
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1372,7 +1371,6 @@ spec:
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -1398,7 +1396,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -1418,7 +1415,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -1456,7 +1452,6 @@ spec:
               key: _exporter
               name: sessions-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1565,13 +1560,11 @@ spec:
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         livenessProbe:
           failureThreshold: 6
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5

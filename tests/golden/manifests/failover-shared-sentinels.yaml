@@ -63,6 +63,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -136,6 +137,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -153,6 +155,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -191,6 +194,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -229,6 +233,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: sentinel
@@ -260,6 +265,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -287,6 +293,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -314,6 +321,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: sentinel
@@ -338,6 +346,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -489,6 +498,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -640,6 +650,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -665,6 +676,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -691,6 +703,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -719,6 +732,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -749,6 +763,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -774,6 +789,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -799,6 +815,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -827,6 +844,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -857,6 +875,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -882,6 +901,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -907,6 +927,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: sentinel
@@ -937,6 +958,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -955,6 +977,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
   labels:
     app.kubernetes.io/component: failover
@@ -973,6 +996,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
     valkeyctl/storage: 'null'
   labels:
@@ -1003,7 +1027,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: c6d68610bb6c4a28+150b1e92f15dd201
+        valkeyctl/revision: c41cd02e358b2974+90d953a618e9d84f
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1071,7 +1095,6 @@ spec:
         - name: VALKEY_SENTINEL_NAME
           value: $(POD_NAMESPACE).carts
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -1097,7 +1120,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -1117,7 +1139,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -1159,7 +1180,6 @@ spec:
               key: _exporter
               name: carts-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1276,7 +1296,6 @@ spec:
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:
@@ -1292,7 +1311,6 @@ spec:
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
@@ -1466,6 +1484,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
     valkeyctl/storage: 'null'
   labels:
@@ -1496,7 +1515,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: d52985a744e0fc0e+37af0390bd583040
+        valkeyctl/revision: dfec7f8f1fea3d71+344c5867fc9b8025
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1564,7 +1583,6 @@ spec:
         - name: VALKEY_SENTINEL_NAME
           value: $(POD_NAMESPACE).orders
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -1590,7 +1608,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -1610,7 +1627,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -1652,7 +1668,6 @@ spec:
               key: _exporter
               name: orders-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1769,7 +1784,6 @@ spec:
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:
@@ -1785,7 +1799,6 @@ spec:
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
@@ -1959,6 +1972,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
     valkeyctl/storage: 'null'
   labels:
@@ -1985,7 +1999,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 333988394f19ac47
+        valkeyctl/revision: d156c115faa4188b
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders
@@ -2038,7 +2052,6 @@ spec:
         - name: POD_HOST
           value: $(POD_NAME).orders-sentinel.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -2121,7 +2134,6 @@ spec:
               key: _exporter
               name: orders-sentinel-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -2173,7 +2185,6 @@ spec:
         - name: RES_OPTIONS
           value: timeout:1 attempts:2
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:

@@ -63,6 +63,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -80,6 +81,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -118,6 +120,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: sentinel
@@ -149,6 +152,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -176,6 +180,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: sentinel
@@ -200,6 +205,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -397,6 +403,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -548,6 +555,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -575,6 +583,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -600,6 +609,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -626,6 +636,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -654,6 +665,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -684,6 +696,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -709,6 +722,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -734,6 +748,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: sentinel
@@ -764,6 +779,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
   labels:
     app.kubernetes.io/component: failover
@@ -782,6 +798,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
     valkeyctl/storage: 'null'
   labels:
@@ -812,7 +829,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: fa4ad28ad274ad0c+3883557b194e8ffc
+        valkeyctl/revision: 13c84d8d4ad0e293+d66646901bf006fd
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -880,7 +897,6 @@ spec:
         - name: VALKEY_SENTINEL_NAME
           value: $(POD_NAMESPACE).carts
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -906,7 +922,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -926,7 +941,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -968,7 +982,6 @@ spec:
               key: _exporter
               name: carts-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1085,7 +1098,6 @@ spec:
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:
@@ -1101,7 +1113,6 @@ spec:
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
@@ -1275,6 +1286,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
     valkeyctl/storage: 'null'
   labels:
@@ -1301,7 +1313,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: d893b90ac1b1db7f
+        valkeyctl/revision: 22a0ccfd41d30405
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: carts
@@ -1354,7 +1366,6 @@ spec:
         - name: POD_HOST
           value: $(POD_NAME).carts-sentinel.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -1437,7 +1448,6 @@ spec:
               key: _exporter
               name: carts-sentinel-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1489,7 +1499,6 @@ spec:
         - name: RES_OPTIONS
           value: timeout:1 attempts:2
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:

@@ -9,6 +9,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -46,6 +47,7 @@ spec:
       argocd.argoproj.io/compare-options: IgnoreExtraneous
       argocd.argoproj.io/sync-options: Prune=false,Delete=false
       example.com/owner: payments
+      reloader.stakater.com/ignore: 'true'
       valkeyctl/owner: acme/valkey/dev/queue
     labels:
       app.kubernetes.io/component: failover
@@ -69,6 +71,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -153,6 +156,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -174,6 +178,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -195,6 +200,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -207,13 +213,13 @@ metadata:
   namespace: valkey
 spec:
   concurrencyPolicy: Forbid
-  failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
       annotations:
         argocd.argoproj.io/compare-options: IgnoreExtraneous
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         example.com/owner: payments
+        reloader.stakater.com/ignore: 'true'
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: queue
@@ -238,6 +244,7 @@ spec:
             argocd.argoproj.io/sync-options: Prune=false,Delete=false
             example.com/owner: payments
             linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
           labels:
             app.kubernetes.io/component: backup
             app.kubernetes.io/instance: queue
@@ -303,7 +310,6 @@ spec:
             - name: VALKEY_TLS
               value: /etc/valkey-tls
             image: python:3.13-slim
-            imagePullPolicy: IfNotPresent
             name: job
             resources:
               limits:
@@ -423,6 +429,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -520,6 +527,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -581,6 +589,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: sentinel
@@ -666,6 +675,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": null}'
@@ -695,6 +705,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": null}'
@@ -724,6 +735,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": null}'
@@ -753,6 +765,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": null}'
@@ -781,6 +794,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": null}'
@@ -809,6 +823,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": null}'
@@ -836,6 +851,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -865,6 +881,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: sentinel
@@ -891,6 +908,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -939,6 +957,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: sentinel
@@ -976,6 +995,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1187,6 +1207,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1341,6 +1362,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1389,6 +1411,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1416,6 +1439,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1444,6 +1468,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1474,6 +1499,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1506,6 +1532,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1533,6 +1560,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1560,6 +1588,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: sentinel
@@ -1592,6 +1621,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1612,6 +1642,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
     app.kubernetes.io/component: failover
@@ -1632,6 +1663,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
     valkeyctl/storage: '{"storageClassName": null}'
   labels:
@@ -1663,7 +1695,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 69f440c31d914304+74375e4e37c41e21
+        valkeyctl/revision: 859a08932108d874+29d05f7d32b03de8
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1735,7 +1767,6 @@ spec:
         - name: VALKEY_SENTINEL_NAME
           value: redis-master
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -1761,7 +1792,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -1781,7 +1811,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -1832,7 +1861,6 @@ spec:
               key: _exporter
               name: queue-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1958,7 +1986,6 @@ spec:
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:
@@ -1974,7 +2001,6 @@ spec:
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5
@@ -2172,6 +2198,7 @@ metadata:
     example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
     valkeyctl/storage: '{"storageClassName": null}'
   labels:
@@ -2199,7 +2226,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: dedbece82eb77038
+        valkeyctl/revision: eaade243a815a005
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2258,7 +2285,6 @@ spec:
         - name: VALKEY_PRIMARY_NAME
           value: redis-master
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -2350,7 +2376,6 @@ spec:
               key: _exporter
               name: queue-sentinel-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -2410,7 +2435,6 @@ spec:
         - name: RES_OPTIONS
           value: timeout:1 attempts:2
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:

@@ -8,6 +8,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -81,6 +82,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -98,6 +100,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -109,12 +112,12 @@ metadata:
   namespace: valkey
 spec:
   concurrencyPolicy: Forbid
-  failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
       annotations:
         argocd.argoproj.io/compare-options: IgnoreExtraneous
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        reloader.stakater.com/ignore: 'true'
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: cache
@@ -138,6 +141,7 @@ spec:
             argocd.argoproj.io/compare-options: IgnoreExtraneous
             argocd.argoproj.io/sync-options: Prune=false,Delete=false
             linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
           labels:
             app.kubernetes.io/component: backup
             app.kubernetes.io/instance: cache
@@ -202,7 +206,6 @@ spec:
             - name: BACKUP_MAX_SHRINK_PERCENT
               value: '50'
             image: python:3.13-slim
-            imagePullPolicy: IfNotPresent
             name: job
             resources:
               limits:
@@ -296,6 +299,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -307,12 +311,12 @@ metadata:
   namespace: valkey
 spec:
   concurrencyPolicy: Forbid
-  failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
       annotations:
         argocd.argoproj.io/compare-options: IgnoreExtraneous
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        reloader.stakater.com/ignore: 'true'
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: cache
@@ -336,6 +340,7 @@ spec:
             argocd.argoproj.io/compare-options: IgnoreExtraneous
             argocd.argoproj.io/sync-options: Prune=false,Delete=false
             linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
           labels:
             app.kubernetes.io/component: backup
             app.kubernetes.io/instance: cache
@@ -394,7 +399,6 @@ spec:
             - name: BACKUP_RECORD_VERIFICATION
               value: 'true'
             image: python:3.13-slim
-            imagePullPolicy: IfNotPresent
             name: job
             resources:
               limits:
@@ -461,7 +465,6 @@ spec:
             - name: JE_MALLOC_CONF
               value: lg_extent_max_active_fit:32
             image: valkey/valkey:9.1.5
-            imagePullPolicy: IfNotPresent
             name: scratch
             resources:
               limits:
@@ -538,6 +541,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -576,6 +580,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -601,6 +606,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -628,6 +634,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -760,6 +767,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -806,6 +814,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -831,6 +840,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -857,6 +867,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -885,6 +896,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -916,6 +928,7 @@ metadata:
     external-dns.alpha.kubernetes.io/hostname: cache-ro.valkey.example.com
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -947,6 +960,7 @@ metadata:
     external-dns.alpha.kubernetes.io/hostname: cache-rw.valkey.example.com
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -976,6 +990,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -994,6 +1009,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
   labels:
     app.kubernetes.io/component: replica
@@ -1012,6 +1028,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
     valkeyctl/storage: 'null'
   labels:
@@ -1043,7 +1060,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: a813d9dd80d4cdd5+2f5f2e64ce1a9e6e
+        valkeyctl/revision: 98390ba630886f73+023ac7c8e563b20b
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1109,7 +1126,6 @@ spec:
         - name: VALKEY_AUTOMATIC_FAILOVER
           value: '15'
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -1135,7 +1151,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -1155,7 +1170,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -1197,7 +1211,6 @@ spec:
               key: _exporter
               name: cache-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1312,7 +1325,6 @@ spec:
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:
@@ -1328,7 +1340,6 @@ spec:
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5

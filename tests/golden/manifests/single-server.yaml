@@ -8,6 +8,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -82,6 +83,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -99,6 +101,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -110,12 +113,12 @@ metadata:
   namespace: valkey
 spec:
   concurrencyPolicy: Forbid
-  failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
       annotations:
         argocd.argoproj.io/compare-options: IgnoreExtraneous
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        reloader.stakater.com/ignore: 'true'
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: scratch
@@ -138,6 +141,7 @@ spec:
             argocd.argoproj.io/compare-options: IgnoreExtraneous
             argocd.argoproj.io/sync-options: Prune=false,Delete=false
             linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
           labels:
             app.kubernetes.io/component: backup
             app.kubernetes.io/instance: scratch
@@ -214,7 +218,6 @@ spec:
                   key: AWS_SECRET_ACCESS_KEY
                   name: import-credentials
             image: python:3.13-slim
-            imagePullPolicy: IfNotPresent
             name: job
             resources:
               limits:
@@ -255,7 +258,6 @@ spec:
             - /usr/local/bin/rclone
             - /opt/rclone
             image: rclone/rclone:1.76.1
-            imagePullPolicy: IfNotPresent
             name: rclone
             resources:
               limits:
@@ -307,7 +309,6 @@ spec:
             - name: JE_MALLOC_CONF
               value: lg_extent_max_active_fit:32
             image: valkey/valkey:9.1.5
-            imagePullPolicy: IfNotPresent
             name: scratch
             resources:
               limits:
@@ -388,6 +389,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -426,6 +428,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -452,6 +455,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
     valkeyctl/reclaim-policy: Retain
     valkeyctl/storage: '{"storageClassName": null}'
@@ -478,6 +482,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -502,6 +507,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -634,6 +640,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -680,6 +687,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -705,6 +713,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -731,6 +740,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -759,6 +769,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -789,6 +800,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -814,6 +826,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -839,6 +852,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -857,6 +871,7 @@ metadata:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
   labels:
     app.kubernetes.io/component: replica
@@ -875,6 +890,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
+    reloader.stakater.com/ignore: 'true'
     valkeyctl/owner: acme/valkey/dev/scratch
     valkeyctl/storage: '{"storageClassName": null}'
   labels:
@@ -904,7 +920,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 1b3e5fae81fe3b6f+1138ffced54d80d4
+        valkeyctl/revision: 37e9f5697bc9a06c+1c725441306286b2
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -970,7 +986,6 @@ spec:
         - name: VALKEY_AUTOMATIC_FAILOVER
           value: '10'
         image: valkey/valkey:9.1.5
-        imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
             exec:
@@ -996,7 +1011,6 @@ spec:
           httpGet:
             path: /ready
             port: 9379
-            scheme: HTTP
           periodSeconds: 2
           timeoutSeconds: 5
         resources:
@@ -1016,7 +1030,6 @@ spec:
           httpGet:
             path: /started
             port: 9379
-            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 5
         terminationMessagePolicy: FallbackToLogsOnError
@@ -1058,7 +1071,6 @@ spec:
               key: _exporter
               name: scratch-system
         image: oliver006/redis_exporter:v1.99.0
-        imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
         - containerPort: 9121
@@ -1175,7 +1187,6 @@ spec:
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
         image: python:3.13-slim
-        imagePullPolicy: IfNotPresent
         lifecycle:
           postStart:
             exec:
@@ -1191,7 +1202,6 @@ spec:
           httpGet:
             path: /alive
             port: 9379
-            scheme: HTTP
           initialDelaySeconds: 60
           periodSeconds: 10
           timeoutSeconds: 5

@@ -1,6 +1,7 @@
 """The annotations through which manual changes are reverted or ignored, and the kinds that `status` compares."""
 
 from pathlib import Path
+from typing import Any
 
 import pulumi
 import pytest
@@ -48,3 +49,9 @@ def test_status_lists_every_kind_that_pulumi_writes() -> None:
     written = {(one["apiVersion"], one["kind"]) for one in documents if one and "apiVersion" in one}
     listed = {(api_version, kind) for api_version, kinds in KINDS.items() for kind in kinds}
     assert written - listed == {("v1", "PersistentVolumeClaim")}
+
+
+def test_digest_follows_keys_that_no_check_reads() -> None:
+    specs: list[dict[str, Any]] = [{}, {}, {"networking": {"policy": {"egress": True}}}]
+    first, same, other = (declare(**spec)["Preflight sessions"].inputs["spec_digest"] for spec in specs)
+    assert first == same != other

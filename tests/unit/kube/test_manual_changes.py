@@ -2,10 +2,17 @@
 
 import pytest
 
-from tests.unit.kube.managed_objects import PULUMI, entry, managed
+from tests.unit.kube.managed_objects import PULUMI, copy_by, entry, managed
 from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.field_paths import union
 from valkeyctl.kube.labels import IGNORED_ANNOTATION, INSTANCE_LABEL
-from valkeyctl.kube.managed_fields import manual_changes, with_changes_released
+from valkeyctl.kube.managed_fields import (
+    co_owners,
+    comparable_changes,
+    manual_changes,
+    recreators,
+    with_changes_released,
+)
 
 PORT = 'k:{"port":6379,"protocol":"TCP"}'
 OTHER_PORT = 'k:{"port":80,"protocol":"TCP"}'
@@ -146,3 +153,52 @@ def test_only_the_changed_fields_pass_to_pulumi() -> None:
     # If the update is killed now, the next one finds the same fields.
     assert [change.field for change in manual_changes(managed(*released))] == ["spec.selector", "rules"]
     assert with_changes_released(managed(*released)) == released
+
+
+def test_co_owned_fields_pass_to_pulumi_and_a_controllers_own_stay() -> None:
+    shared: Object = {"f:spec": in_server({".": {}, "f:image": {}})}
+    both = {"f:spec": {"f:template": shared["f:spec"]["f:template"] | RESTART["f:spec"]["f:template"]}}
+    item = managed(DECLARED, entry("scheduler", both, "Apply"))
+    assert (manual_changes(item), co_owners(item)) == ([], ["scheduler"])
+    assert with_changes_released(item) == [
+        DECLARED,
+        entry("pulumi-kubernetes", shared),
+        entry("scheduler", RESTART, "Apply"),
+    ]
+
+
+def test_manager_of_only_a_common_parent_is_no_co_owner() -> None:
+    assert co_owners(managed(DECLARED, entry("other", {"f:spec": in_server({".": {}, "f:env": {}})}))) == []
+
+
+@pytest.mark.parametrize("operation", ["Update", "Apply"])
+def test_recreated_object_shows_only_the_changes_of_other_managers(operation: str) -> None:
+    restored = copy_by("backup", DECLARED["fieldsV1"], operation)
+    item = managed(restored, entry("kubectl-edit", SELECTOR))
+    assert recreators(item) == ["backup"]
+    assert [str(change) for change in comparable_changes(item)] == ["spec.selector (by kubectl-edit)"]
+    assert recreators(managed(DECLARED, restored)) == []
+
+
+def test_recreated_object_passes_the_annotations_of_its_spec_to_pulumi() -> None:
+    def annotations(*keys: str) -> Object:
+        return {"f:spec": {"f:template": {"f:metadata": {"f:annotations": {f"f:{key}": {} for key in keys}}}}}
+
+    item = managed(copy_by("backup", annotations("team", "restartedAt")))
+    assert with_changes_released(item, declared=annotations("team")) == [
+        entry("pulumi-kubernetes", annotations("team")),
+        copy_by("backup", annotations("restartedAt")),
+    ]
+
+
+def test_recreated_object_keeps_the_ignored_part_of_a_container() -> None:
+    ignored = ["spec.template.spec.containers[0].env"]
+    declared: Object = {"f:spec": in_server({".": {}, "f:image": {}})}
+    later = entry("reloader", {"f:spec": in_server({"f:env": {'k:{"name":"B"}': {}}})})
+    item = managed(copy_by("backup", union(declared, VARIABLE)), later)
+    assert comparable_changes(item, ignored) == []
+    assert with_changes_released(item, ignored) == [
+        entry("pulumi-kubernetes", declared),
+        copy_by("backup", VARIABLE),
+        later,
+    ]

@@ -57,7 +57,7 @@ def pending(shard: Shard, step: RolloutStep = REPLACE_LAST, canary: Canary | Non
 
 
 def preview(shard: Shard, planned: Object, min_ready_s: int = 60) -> list[str]:
-    writes = PendingWrites(revision_of(planned), {"sessions-s0": PlannedTemplate.of(1, planned)})
+    writes = PendingWrites(revision_of(planned), {"sessions-s0": PlannedTemplate.of({"generation": 1}, planned)})
     pods = list(writes.applied_to(shard.states(), shard).values())
     plan = UpdatePlan(replaced=tuple(pod for pod in pods if pod.needs_replacement))
     assert plan.replaced

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi, Object
-from tests.unit.kube.managed_objects import PULUMI, entry, managed
+from tests.unit.kube.managed_objects import PULUMI, copy_by, entry, managed
 from tests.unit.kube.pod_builders import SETS, labels, pod, store, workload
 from tests.unit.operations.changes import change
 from tests.unit.providers.instance import OWNER, props
@@ -14,24 +14,38 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.endpointslices import slice_path
-from valkeyctl.kube.labels import INSTANCE_LABEL, MANAGED_LABEL, NAME_LABEL, OWNER_ANNOTATION, SERVICE_LABEL
+from valkeyctl.kube.field_paths import FieldPath, field_path
+from valkeyctl.kube.labels import (
+    CONTROLLER_REVISION_LABEL,
+    INSTANCE_LABEL,
+    MANAGED_LABEL,
+    NAME_LABEL,
+    ORDINAL_LABEL,
+    OWNER_ANNOTATION,
+    SERVICE_LABEL,
+    SHARD_LABEL,
+)
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.stray_endpoints import delete_stray_endpoints, find_stray_slices
-from valkeyctl.operations.inputs.templates import PlannedTemplate
+from valkeyctl.operations.inputs.templates import PlannedTemplate, template_digest
 from valkeyctl.operations.observe.pending import PendingWrites
-from valkeyctl.operations.steps.manual_changes import plan_reverts, release_changed_fields
+from valkeyctl.operations.steps.manual_changes import disown_template_defaults, plan_reverts, release_changed_fields
 
 SERVICES, ENDPOINTS = (f"/api/v1/namespaces/valkey/{plural}" for plural in ("services", "endpoints"))
-DECLARED = entry(PULUMI, {"f:spec": {"f:type": {}, "f:template": {"f:metadata": {}}}}, "Apply")
+DECLARED = entry(PULUMI, {"f:spec": {"f:type": {}, "f:template": {"f:metadata": {}, "f:spec": {}}}}, "Apply")
 SELECTOR = entry("kubectl-patch", {"f:spec": {"f:selector": {}}})
+DEFAULTS = {"sessionAffinity": "None"}
+COPY = copy_by("scheduler", {"f:spec": {"f:type": {}, "f:sessionAffinity": {}}})
+DNS_POLICY = field_path("spec", "template", "spec", "dnsPolicy")
+OWNS_DNS_POLICY: Object = {"f:spec": {"f:template": {"f:spec": {"f:dnsPolicy": {}}}}}
 ALL_MEMBERS = {NAME_LABEL: "valkey", INSTANCE_LABEL: "sessions"}
 
 
 def put_service(fake: FakeApi, name: str, *others: Object, selector: Object | None = None) -> None:
     metadata = managed(DECLARED, *others)["metadata"] | {"name": name, "labels": labels(0)}
     metadata["annotations"][OWNER_ANNOTATION] = OWNER
-    fake.put(f"{SERVICES}/{name}", {"metadata": metadata, "spec": {"selector": selector}})
+    fake.put(f"{SERVICES}/{name}", {"metadata": metadata, "spec": {"selector": selector, **DEFAULTS}})
 
 
 def inputs(fake: FakeApi, *ignored: str) -> Object:
@@ -44,7 +58,7 @@ def test_each_revert_makes_pulumi_update_the_object(fake: FakeApi) -> None:
     put_service(fake, "sessions-rw")
     assert plan_reverts(change(olds, news, engine)) == {"Service/sessions-rw": "1"}
 
-    put_service(fake, "sessions-rw", SELECTOR)
+    put_service(fake, "sessions-rw", SELECTOR, selector=ALL_MEMBERS)
     assert plan_reverts(change(olds, inputs(fake, "spec.selector"), engine)) == {"Service/sessions-rw": "1"}
     assert plan_reverts(change(olds, news, engine)) == {"Service/sessions-rw": "2"}
     (line,) = engine.log_planned.call_args_list
@@ -55,22 +69,71 @@ def test_fields_pass_to_pulumi_despite_a_conflict(fake: FakeApi) -> None:
     put_service(fake, "sessions-rw", SELECTOR, selector=ALL_MEMBERS)
     conflicts = [409]
     fake.fault = lambda method, _path: conflicts.pop() if method == "PATCH" and conflicts else None
-    release_changed_fields(change(inputs(fake), inputs(fake)))
+    release_changed_fields(change(inputs(fake), inputs(fake) | {"reverts": {"Service/sessions-rw": "1"}}))
     service = fake.objects[f"{SERVICES}/sessions-rw"]
     assert [one["manager"] for one in service["metadata"]["managedFields"]] == [PULUMI, "pulumi-kubernetes"]
-    assert service["spec"] == {"selector": ALL_MEMBERS}
+    assert service["spec"] == {"selector": ALL_MEMBERS, **DEFAULTS}
 
 
 @pytest.mark.parametrize(
     ("name", "selector", "is_misrouted"),
-    [("sessions-rw", ALL_MEMBERS, True), ("sessions", {"app": "other"}, True), ("sessions", ALL_MEMBERS, False)],
-    ids=["added", "changed", "changed back"],
+    [
+        ("sessions-rw", ALL_MEMBERS, True),
+        ("sessions", {"app": "other"}, True),
+        ("sessions", ALL_MEMBERS, False),
+        ("sessions-s0-1", ALL_MEMBERS | {SHARD_LABEL: "0", ORDINAL_LABEL: "2"}, True),
+        ("sessions-s0-1", ALL_MEMBERS | {SHARD_LABEL: "0", ORDINAL_LABEL: "1"}, False),
+        ("sessions-sentinel-2", ALL_MEMBERS | {ORDINAL_LABEL: "2"}, False),
+    ],
+    ids=["added", "changed", "changed back", "other member", "same member", "same Sentinel"],
 )
 def test_status_reports_a_selector(fake: FakeApi, api: Api, name: str, selector: Object, *, is_misrouted: bool) -> None:
     put_service(fake, name, SELECTOR, selector=selector)
     (condition,) = change_conditions(api, "valkey", "sessions", OWNER)
     assert (condition.reason == WRONG_ENDPOINTS) is is_misrouted
     assert change_conditions(api, "valkey", "sessions", "another/owner") == []
+
+
+def set_defaults(_stored: Object, written: Object) -> str:
+    written["spec"] = DEFAULTS | written["spec"]
+    return ""
+
+
+def test_untouched_object_costs_no_request_besides_the_lists(fake: FakeApi) -> None:
+    put_service(fake, "sessions-rw")
+    unchanged = change(inputs(fake), inputs(fake), Mock())
+    assert unchanged.found
+    fake.seen.clear()
+    assert plan_reverts(unchanged) == {}
+    assert fake.seen == []
+
+
+def test_copy_is_taken_back_only_when_the_spec_changes(fake: FakeApi, api: Api) -> None:
+    fake.admission = set_defaults
+    put_service(fake, "sessions-rw", COPY)
+    olds, engine = inputs(fake) | {"spec_digest": "a"}, Mock()
+    assert plan_reverts(change(olds, olds, engine)) == {}
+    assert change_conditions(api, "valkey", "sessions", OWNER) == []
+
+    assert plan_reverts(change(olds, olds | {"spec_digest": "b"}, engine)) == {"Service/sessions-rw": "1"}
+    (line,) = engine.log_planned.call_args_list
+    assert line.args[0] == "take back Service sessions-rw (written by scheduler)"
+
+
+def test_without_a_dry_run_status_says_less_and_the_preview_reverts(fake: FakeApi, api: Api) -> None:
+    fake.fault = lambda method, _path: 403 if method == "PATCH" else None
+    put_service(fake, "sessions-rw", COPY)
+    assert change_conditions(api, "valkey", "sessions", OWNER) == []
+    assert plan_reverts(change(inputs(fake), inputs(fake), Mock())) == {"Service/sessions-rw": "1"}
+
+    put_service(fake, "sessions-rw", copy_by("scheduler", SELECTOR["fieldsV1"]), selector=ALL_MEMBERS)
+    assert [one.reason for one in change_conditions(api, "valkey", "sessions", OWNER)] == [WRONG_ENDPOINTS]
+
+
+def test_service_that_cannot_be_read_is_not_called_misrouted(fake: FakeApi, api: Api) -> None:
+    put_service(fake, "sessions", SELECTOR, selector=ALL_MEMBERS)
+    fake.fault = lambda _method, path: 403 if path.endswith("/services/sessions") else None
+    assert [one.reason for one in change_conditions(api, "valkey", "sessions", OWNER)] == ["ManualChange"]
 
 
 def test_endpoints_of_a_removed_selector_are_deleted(fake: FakeApi, api: Api) -> None:
@@ -113,3 +176,59 @@ def test_edited_template_replaces_only_the_pods_that_have_the_edit(fake: FakeApi
     assert [state.outdated for state in states] == [False, False, True]
     planned = PendingWrites("r1", {"sessions-s0": PlannedTemplate(3, "reverted")}).applied_to(states, discovery)
     assert [state.outdated for state in planned.values()] == [False, True, True]
+
+
+def store_with_foreign_field(fake: FakeApi, manager: Object) -> Object:
+    """Store a StatefulSet whose `dnsPolicy` belongs to `manager`. Only the second Pod has its current template."""
+    statefulset = workload(0, replicas=2)
+    statefulset["metadata"] |= managed(DECLARED, manager)["metadata"] | {"generation": 2}
+    statefulset["spec"]["template"]["spec"] = {"dnsPolicy": "ClusterFirst"}
+    statefulset["status"]["updateRevision"] = "current"
+    pods = [pod(0, 0), pod(0, 1)]
+    pods[1]["metadata"]["labels"][CONTROLLER_REVISION_LABEL] = "current"
+    for item in pods:
+        item["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z"
+    fake.put(f"{SETS}/sessions-s0", statefulset)
+    store(fake, *pods)
+    return statefulset
+
+
+def set_dns_policy(_stored: Object, written: Object) -> str:
+    written["spec"]["template"]["spec"] = {"dnsPolicy": "ClusterFirst"}
+    return ""
+
+
+@pytest.mark.parametrize(
+    ("additions", "reverts", "is_default", "expected"),
+    [
+        ((DNS_POLICY,), "1", False, [False, True]),
+        ((DNS_POLICY,), "", False, [False, False]),
+        ((DNS_POLICY,), "1", True, [True, False]),
+        ((), "", False, [True, False]),
+    ],
+    ids=["reverted", "not yet reverted", "a default", "declared or newly ignored"],
+)
+def test_preview_replaces_the_pods_that_differ_from_the_final_template(
+    fake: FakeApi, api: Api, additions: tuple[FieldPath, ...], reverts: str, expected: list[bool], *, is_default: bool
+) -> None:
+    statefulset = store_with_foreign_field(fake, entry("other", OWNS_DNS_POLICY))
+    if is_default:
+        fake.admission = set_dns_policy
+    digest = template_digest(statefulset["spec"]["template"])
+    pending = PendingWrites("r1", {"sessions-s0": PlannedTemplate(2, digest, additions=additions, reverts=reverts)})
+    discovery = MemberDiscovery(api, "valkey", "sessions")
+    planned = pending.applied_to(read_pod_states(discovery, [Member(0, 0), Member(0, 1)]), discovery)
+    assert [state.outdated for state in planned.values()] == expected
+
+
+@pytest.mark.parametrize("is_default", [True, False])
+def test_update_sees_an_old_pod_behind_a_default_but_rolls_out_no_edit(
+    fake: FakeApi, api: Api, *, is_default: bool
+) -> None:
+    store_with_foreign_field(fake, copy_by("scheduler", OWNS_DNS_POLICY))
+    if is_default:
+        fake.admission = set_dns_policy
+    discovery = MemberDiscovery(api, "valkey", "sessions")
+    disown_template_defaults(api, "valkey", discovery.workloads())
+    states = read_pod_states(discovery, [Member(0, 0), Member(0, 1)])
+    assert [state.outdated for state in states] == [is_default, False]

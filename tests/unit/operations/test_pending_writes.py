@@ -22,12 +22,12 @@ def test_digest_is_the_same_in_the_format_of_the_sdk(monkeypatch: pytest.MonkeyP
     def program() -> None:
         for index, spec in enumerate(specs):
             written = kubernetes.apps.v1.StatefulSet(str(index), spec=spec)
-            written.spec.apply(lambda output: digests.append(PlannedTemplate.of(1, output["template"])))
+            written.spec.apply(lambda output: digests.append(PlannedTemplate.of({"generation": 1}, output["template"])))
 
     monkeypatch.setattr(Engine, "new_resource", lambda _, args: (args.name, args.inputs))
     record(program)
     assert len(specs) == 2
-    assert set(digests) == {PlannedTemplate.of(1, spec["template"]) for spec in specs}
+    assert set(digests) == {PlannedTemplate.of({"generation": 1}, spec["template"]) for spec in specs}
 
 
 @pytest.mark.parametrize(

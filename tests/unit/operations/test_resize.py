@@ -401,7 +401,9 @@ def test_transform_turns_a_resize_into_a_rollout_also_in_the_preview(world: Worl
         planned["spec"]["template"]["metadata"][transformed]["team"] = "a"
     desired = AssignmentInputs(replicas=1, workload_revision=world.revision)
     desired = replace(desired, size={"requests": {"memory": "128Mi"}, "limits": {"memory": "128Mi"}})
-    pending = PendingWrites(world.revision, {"sessions-s0": PlannedTemplate.of(1, planned["spec"]["template"])})
+    pending = PendingWrites(
+        world.revision, {"sessions-s0": PlannedTemplate.of({"generation": 1}, planned["spec"]["template"])}
+    )
     world.declare(256)
     previewed = observe_pods(desired, world.discovery, pending, temporary_replicas=0, formed=True).state
     world.fake.put(f"{SETS}/sessions-s0", planned)

@@ -164,7 +164,6 @@ def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None) -> Object:
         "suspend": True,
         "concurrencyPolicy": "Forbid",
         "successfulJobsHistoryLimit": 1,
-        "failedJobsHistoryLimit": 1,
         "jobTemplate": {"metadata": with_added({"labels": job_labels(pod.identity)}, added), "spec": job},
     }
 

@@ -116,7 +116,6 @@ def base_container(name: str, image: str, resources: Resources) -> ContainerArgs
     return {
         "name": name,
         "image": image,
-        "image_pull_policy": "IfNotPresent",
         "resources": cast("ResourceRequirementsArgsDict", resources.model_dump(exclude_none=True)),
         "security_context": restricted_security_context(),
         # If the container fails, its last log lines then appear in the Pod status.
@@ -413,7 +412,7 @@ def _lifecycle() -> LifecycleArgsDict:
 
 def _agent_get(path: str) -> ProbeArgsDict:
     """Return the action of a probe that queries the Pod's agent. Unlike an exec probe, it starts no process."""
-    return {"http_get": {"path": path, "port": AGENT_PORT, "scheme": "HTTP"}}
+    return {"http_get": {"path": path, "port": AGENT_PORT}}
 
 
 def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from copy import deepcopy
 from typing import Any, NamedTuple, TypeVar, cast
 
 from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.api.quantity import quantity
+from valkeyctl.kube.field_paths import FieldPath
 
 T = TypeVar("T")
 
@@ -24,11 +28,11 @@ class MutableField(NamedTuple):
 
 
 def mutable_fields(workload: str, template: Mapping[str, Any]) -> Iterator[MutableField]:
-    """Yield the grace period, images, requests and limits that a Pod template or a CronJob's spec sets."""
+    """Yield the grace period, images, pull policies and resources that a Pod template or a CronJob's spec sets."""
     spec: Object = (template["jobTemplate"]["spec"]["template"] if "jobTemplate" in template else template)["spec"]
     fields: list[tuple[tuple[str, ...], Object]] = [(("terminationGracePeriodSeconds",), spec)]
     for container in (*spec.get("initContainers", ()), *spec["containers"]):
-        fields.append(((container["name"], "image"), container))
+        fields += [((container["name"], name), container) for name in ("image", "imagePullPolicy")]
         for kind in ("requests", "limits"):
             amounts = container.get("resources", {}).get(kind, {})
             fields += [((container["name"], kind, name), amounts) for name in amounts]
@@ -45,3 +49,41 @@ def with_mutations(workload: str, template: T, mutations: Mapping[str, Any] | No
     for key, path, parent in mutable_fields(workload, cast("Object", result)):
         parent[path[-1]] = mutations.get(key, parent[path[-1]])
     return result
+
+
+def is_same(declared: object, admitted: object) -> bool:
+    """Return whether two values differ at most in their notation, as `0.5` and `500m` do. Pulumi ignores that."""
+    with suppress(ValueError):
+        return quantity(str(declared)) == quantity(str(admitted))
+    return declared == admitted
+
+
+def overwritten_fields(declared: Any, admitted: Any, path: FieldPath = ()) -> Iterator[FieldPath]:
+    """Yield each field of `declared` that has another value in `admitted`, as Pulumi compares them.
+
+    Added fields and appended list items do not count. The API server omits empty values.
+    """
+    if isinstance(declared, dict):
+        for name, value in cast("Object", declared).items():
+            yield from overwritten_fields(value, cast("Object", admitted or {}).get(name), (*path, f"f:{name}"))
+    elif isinstance(declared, list):
+        yield from _overwritten_items(cast("list[Any]", declared), admitted or [], path)
+    elif declared is not None and not is_same(declared, admitted) and (declared or admitted):
+        yield path
+
+
+def _overwritten_items(declared: list[Any], admitted: list[Any], path: FieldPath) -> Iterator[FieldPath]:
+    """Yield the overwritten fields of named items. Yield the list itself if an item has moved, or has no name."""
+    if list(map(_name_of, declared)) != list(map(_name_of, admitted[: len(declared)])):
+        yield path
+        return
+    for ours, theirs in zip(declared, admitted, strict=False):
+        if name := _name_of(ours):
+            yield from overwritten_fields(ours, theirs, (*path, f"k:{json.dumps({'name': name})}"))
+        elif list(overwritten_fields(ours, theirs)):
+            yield path
+            return
+
+
+def _name_of(item: object) -> str | None:
+    return cast("Object", item).get("name") if isinstance(item, dict) else None

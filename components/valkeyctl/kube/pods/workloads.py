@@ -107,11 +107,18 @@ def storage_of(workload: Object) -> Storage:
 
 
 def template_changes(workload: Object) -> list[ManualChange]:
-    """Return the manual changes to a workload's Pod template. `pulumi up` reverts them before it replaces any Pod."""
+    """Return what may be manual changes to a Pod template. `pulumi up` reverts them before it replaces any Pod."""
     return [change for change in manual_changes(workload) if change.is_within("spec", "template")]
 
 
 def is_outdated(pod: Object, workload: Object) -> bool:
+    """Return whether the Pod `lacks_template`, unless it may lack only manual changes."""
+    if template_changes(workload):
+        return is_resizing(revision_of(pod)) or revision_of(pod) != revision_of(template_of(workload))
+    return lacks_template(pod, workload)
+
+
+def lacks_template(pod: Object, workload: Object) -> bool:
     """Return whether the Pod has another template than its workload's current one, or an unfinished resize."""
     if is_resizing(revision_of(pod)):
         return True
@@ -119,8 +126,6 @@ def is_outdated(pod: Object, workload: Object) -> bool:
     template = template_of(workload)
     if annotation_of(pod, ONLY_COPY_ANNOTATION) != annotation_of(template, ONLY_COPY_ANNOTATION):
         return revision_of(pod) != revision_of(template)  # The controller also counts that annotation.
-    if template_changes(workload):
-        return revision_of(pod) != revision_of(template)  # A Pod that lacks only these changes is up to date.
     if kind_of(workload) is WorkloadKind.STATEFULSET:
         revision = (pod["metadata"].get("labels") or {}).get(CONTROLLER_REVISION_LABEL)
         newest = status.get("updateRevision")

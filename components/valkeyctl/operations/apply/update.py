@@ -54,6 +54,7 @@ from valkeyctl.operations.plan.rollout_model import rollout_pods
 from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.steps.auth import secret_distribution, secret_switch
 from valkeyctl.operations.steps.data_loss import report_new_losses
+from valkeyctl.operations.steps.manual_changes import disown_template_defaults
 from valkeyctl.operations.steps.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.steps.memory.resize import Resizer
 from valkeyctl.operations.steps.pods.agents import replace_rejected_tokens
@@ -347,6 +348,7 @@ def _prepare(desired: AssignmentInputs, context: UpdateContext) -> None:
         context.engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
     # This can change the Pod templates, on which the plan depends.
     prune_stale_managed_fields(context.api, desired.namespace, context.discovery.workloads())
+    disown_template_defaults(context.api, desired.namespace, context.discovery.workloads())
     secret_switch.begin(desired, context.previous.desired if context.previous else None, context.api)
 
 

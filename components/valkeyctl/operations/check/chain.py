@@ -18,6 +18,7 @@ from valkeyctl.operations.check import (
     immutable,
     lost,
     memory,
+    mutations,
     neighbors,
     pod_templates,
     prefetch,
@@ -132,7 +133,7 @@ def check(change: Change) -> CheckResults | None:
         "credentials_until_downtime": change.new.credentials_until_downtime,
         "has_leftover_copies": change.new.has_servers and has_leftover_copies(change.new.api, change.new),
         "larger_claims": storage.larger_claims(change),
-        "mutations": pod_templates.find_mutations(change),
+        "mutations": mutations.find_mutations(change),
         "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),
         "reverts": plan_reverts(change),
     }

@@ -3,8 +3,7 @@
 A StatefulSet is accepted even if its Pods will be rejected: Pod Security, quotas, LimitRanges and most admission
 policies apply only to Pods. Pulumi's own dry run of the StatefulSet therefore does not find these problems.
 
-The module also finds what a platform's admission control changes in the workloads, and what it requires for
-EndpointSlices. See docs/platforms.md and ADR 6.
+The module also finds what a platform's admission control requires for EndpointSlices. See docs/platforms.md.
 """
 
 from __future__ import annotations
@@ -18,15 +17,12 @@ from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.api.quantity import quantity
-from valkeyctl.kube.labels import WorkloadKind, primary_service_name, replicas_service_name
+from valkeyctl.kube.labels import primary_service_name, replicas_service_name
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
-from valkeyctl.kube.pods.mutations import mutable_fields, with_mutations
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.instance import PendingObject, PodTemplate
 
 OPENSHIFT_API = "/apis/security.openshift.io"
-_CRON_JOB = "CronJob"
 _DRY_RUN = "?dryRun=All&fieldValidation=Strict"
 #: Path in a Pod → the spec key that is passed through to it.
 _SPEC_KEYS = {
@@ -215,71 +211,6 @@ def _remedies(errors: Sequence[ApiError]) -> Iterator[str]:
             "Adapt `podLabels`, `resources`, `podSecurityContext`, `containers` or `volumes` to the namespace's "
             "policy; see docs/how-to/customize-pods.md."
         )
-
-
-def find_mutations(change: Change) -> dict[str, Any]:
-    """Dry-run a workload with each Pod template, and return the changed values, for `with_mutations`. Read-only.
-
-    If the API server rejects a dry run, the previous result for that workload is kept. Raises ApiUnreachableError.
-    """
-    new = change.new
-    found = dict[str, Any]()
-    for kind, pod in _templates(new):
-        try:
-            found |= _mutations_of(new.api, new.namespace, kind, pod)
-        except ApiError:
-            found |= {key: value for key, value in change.old.mutations.items() if key.startswith(f"{pod.workload}/")}
-    return found
-
-
-def _templates(new: PreflightInputs) -> Iterator[tuple[str, PodTemplate]]:
-    """Yield each Pod template with the kind of its workload. Sentinels, which come last, always have a StatefulSet."""
-    for index, pod in enumerate(new.pod_templates):
-        yield WorkloadKind.STATEFULSET if index else new.workload_kind, pod
-    yield from ((_CRON_JOB, pod) for pod in new.job_templates)
-
-
-def _mutations_of(api: Api, namespace: str, kind: str, pod: PodTemplate) -> dict[str, Any]:
-    admitted = _dry_run_workload(api, namespace, kind, pod)
-    mutations = {
-        key: admitted[path]
-        for key, path, parent in mutable_fields(pod.workload, pod.template)
-        if path in admitted and not _is_same(parent[path[-1]], admitted[path])
-    }
-    if not mutations:
-        return {}
-    # A webhook that is not idempotent, such as one that always prefixes a registry, would change its own result.
-    again = _dry_run_workload(
-        api, namespace, kind, pod._replace(template=with_mutations(pod.workload, pod.template, mutations))
-    )
-    return mutations if again == admitted else {}
-
-
-def _dry_run_workload(api: Api, namespace: str, kind: str, pod: PodTemplate) -> dict[tuple[str, ...], Any]:
-    """Return the values of the `mutable_fields` that the API server would store, by path. Raises KubeError."""
-    if kind == _CRON_JOB:
-        version = "batch/v1"
-        labels = pod.template["jobTemplate"]["metadata"]["labels"]
-        spec = pod.template
-    else:
-        version = "apps/v1"
-        labels = pod.template["metadata"]["labels"]
-        spec = {"selector": {"matchLabels": labels}, "template": pod.template}
-    body = {
-        "apiVersion": version,
-        "kind": kind,
-        "metadata": {"generateName": "valkey-", "labels": labels},
-        "spec": spec,
-    }
-    stored = api.create(path_of(version, f"{kind.lower()}s", namespace) + "?dryRun=All", body)["spec"]
-    return {path: parent[path[-1]] for _, path, parent in mutable_fields(pod.workload, stored.get("template", stored))}
-
-
-def _is_same(declared: object, admitted: object) -> bool:
-    """Return whether two values differ at most in their notation, as `0.5` and `500m` do. Pulumi ignores that."""
-    with suppress(ValueError):
-        return quantity(str(declared)) == quantity(str(admitted))
-    return declared == admitted
 
 
 def check_restricted_endpoints(new: PreflightInputs) -> bool:

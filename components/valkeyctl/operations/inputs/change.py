@@ -69,7 +69,7 @@ def parse_preflight(props: Props) -> PreflightInputs:
     return decode_inputs(
         PreflightInputs,
         {**props, "sentinel": known.get("sentinels"), "settings": {"live": props.get("settings")}},
-        unknown=frozenset(key for key, value in props.items() if is_unknown(value)),
+        unknown=frozenset(key for key, value in without_digest(props).items() if is_unknown(value)),
         objects=tuple(map(_object_ref, props.get("objects") or ())),
         pod_templates=_templates(known.get("pod_templates")),
         job_templates=_templates(known.get("job_templates")),
@@ -79,6 +79,11 @@ def parse_preflight(props: Props) -> PreflightInputs:
         sentinel_start=SentinelStart(start["image"], _with_integers(start.get("placement"))) if start else None,
         mutations=known.get("mutations", {}),
     )
+
+
+def without_digest(props: Props) -> Props:
+    """Return the properties except for `spec_digest`, which is unknown even if no check reads the unknown key."""
+    return {key: value for key, value in props.items() if key != "spec_digest"}
 
 
 def _object_ref(stored: Props) -> ObjectRef:

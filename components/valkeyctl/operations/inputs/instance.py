@@ -108,6 +108,8 @@ class CheckInputs(SharedInputs, DesiredState):
         sentinel_storage: The volumes of the instance's own Sentinels, or None if it has no Sentinels of its own.
         credentials_until_downtime: The credentials that the running servers accept, if the update has a downtime.
         reverts: How often manual changes to each object were reverted. See `steps.manual_changes`.
+        spec_digest: A hash of the whole spec and of the release, or "" if it is unknown. Its change alone causes no
+            update.
         lost: Whether a refresh has found the instance lost, and so removed its objects from the state. Only the outputs
             of an instance with servers have it.
     """
@@ -130,6 +132,7 @@ class CheckInputs(SharedInputs, DesiredState):
     credentials_until_downtime: SecretReference | None = None
     mutations: Mapping[str, Any] = field(default_factory=dict[str, Any])
     reverts: Mapping[str, str] = field(default_factory=dict[str, str])
+    spec_digest: str = ""
     lost: bool | None = None
 
     @property

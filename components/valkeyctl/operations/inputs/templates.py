@@ -9,6 +9,7 @@ from hashlib import sha256
 from typing import cast
 
 from valkeyctl.kube.api.objects import Object, annotation_of
+from valkeyctl.kube.field_paths import FieldPath
 from valkeyctl.kube.labels import (
     CODE_ANNOTATION,
     CONFIG_ANNOTATION,
@@ -17,10 +18,11 @@ from valkeyctl.kube.labels import (
     MEMORY_LIMIT_VARIABLE,
     NO_DISRUPTION_ANNOTATION,
     ONLY_COPY_ANNOTATION,
+    REVERTS_ANNOTATION,
     REVISION_ANNOTATION,
 )
 from valkeyctl.kube.pods.size import differs_only_in_size, without_size
-from valkeyctl.kube.pods.workloads import revision_of
+from valkeyctl.kube.pods.workloads import revision_of, template_changes
 
 #: These annotations follow `replicas`, and an update patches them into running Pods.
 _PATCHED = (ONLY_COPY_ANNOTATION, EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION)
@@ -41,6 +43,9 @@ class PlannedTemplate:
     Attributes:
         containers: The result of `containers_digest`.
         code: The digest of the agent and the scripts.
+        additions: The fields of the template that only other managers own after that write. Unlike the manual changes
+            of the live workload, they include neither a declared field nor one that the same update starts to ignore.
+        reverts: The value of `REVERTS_ANNOTATION`. If it is new, the real write also removes the `additions`.
     """
 
     generation: int = 0
@@ -48,16 +53,21 @@ class PlannedTemplate:
     digest_without_size: str = ""
     containers: str = ""
     code: str = ""
+    additions: tuple[FieldPath, ...] = ()
+    reverts: str = ""
 
     @classmethod
-    def of(cls, generation: int, template: Object) -> PlannedTemplate:
-        """Return the record of a known template."""
+    def of(cls, metadata: Object, template: Object) -> PlannedTemplate:
+        """Return the record of a workload whose template is known. `metadata` has the API's format."""
+        workload = {"metadata": metadata}
         return cls(
-            generation,
+            generation=int(metadata["generation"]),
             digest=template_digest(template),
             digest_without_size=template_digest(template, with_size=False),
             containers=containers_digest(template),
             code=annotation_of(template, CODE_ANNOTATION),
+            additions=tuple(dict.fromkeys(change.path for change in template_changes(workload))),
+            reverts=annotation_of(workload, REVERTS_ANNOTATION),
         )
 
     def is_transformed(self, template: Object, revision: str) -> bool:

@@ -55,7 +55,7 @@ def observe_pods(
     # After `pulumi up --target`, a workload may lack the desired template.
     targeted = [pod for pod in pods.values() if (pending.revision or pod.template_revision) == revision]
     transformed = pending.transformed(discovery)
-    candidates = [pod for pod in targeted if pod.workload not in transformed]
+    candidates = [pod for pod in targeted if pod.pod not in transformed]
     resize = plan_resize(discovery, candidates, revision, desired.size)
     replaced = [pod for pod in targeted if pod.member not in resize.resizes]
     headroom = plan_headroom(discovery, replaced, revision, desired.size)

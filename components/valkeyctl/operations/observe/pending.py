@@ -6,12 +6,22 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from valkeyctl.kube.labels import WorkloadKind
+from valkeyctl.kube.api.objects import Object, annotation_of
+from valkeyctl.kube.labels import REVERTS_ANNOTATION, WorkloadKind
 from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.pods.volumes import Claim, claim_name
-from valkeyctl.kube.pods.workloads import kind_of, name_of, template_changes, template_of
-from valkeyctl.operations.inputs.templates import PlannedTemplate
+from valkeyctl.kube.pods.workloads import (
+    identity_of,
+    kind_of,
+    lacks_template,
+    name_of,
+    template_changes,
+    template_of,
+    workload_path,
+)
+from valkeyctl.kube.revert_dry_run import has_effect
+from valkeyctl.operations.inputs.templates import PlannedTemplate, template_digest
 from valkeyctl.operations.plan.rollout_model import Pods, rollout_pods
 
 UNKNOWN_ROLLOUT = "Pods may be replaced: an input is unknown, or the servers do not respond"
@@ -37,12 +47,10 @@ class PendingWrites:
     def applied_to(self, pods: Sequence[PodState], discovery: PodDiscovery[Any]) -> Pods:
         """Return the state that the Pods will have after these writes."""
         transformed = self.transformed(discovery)
-        edited_at = self._edited_at(discovery)
         claims = {claim.name: claim for claim in self.claims}
         result = dict(rollout_pods(pods, revision=self.revision))
         for pod in pods:
-            has_manual_change = pod.workload in edited_at and pod.created_at >= edited_at[pod.workload]
-            if pod.exists and (pod.workload in transformed or has_manual_change):
+            if pod.exists and pod.pod in transformed:
                 result[pod.member] = replace(pod, outdated=True)
             if pod.has_claim and (claim := claims.get(claim_name(pod.pod))):
                 change = VolumeChange.REPLACE_UNBOUND if claim.pending else VolumeChange.REPLACE
@@ -50,29 +58,40 @@ class PendingWrites:
         return result
 
     def transformed(self, discovery: PodDiscovery[Any]) -> set[str]:
-        """Return the workloads whose Pods must be replaced although their revision does not show it."""
+        """Return the names of the Pods that must be replaced although their revision does not show it."""
         names = set[str]()
         for workload in discovery.workloads() if self.templates else ():
             planned = self.templates.get(name_of(workload), PlannedTemplate())
+            path = workload_path(kind_of(workload), discovery.namespace, name_of(workload))
+            has_additions = has_effect(discovery.api, path, workload, planned.additions)
+            is_reverted = planned.reverts != annotation_of(workload, REVERTS_ANNOTATION)
             is_pending = planned.generation > workload["metadata"].get("generation", 0)
-            # A template with manual changes differs from the planned one in any case.
-            is_comparable = is_pending and not template_changes(workload)
-            if is_comparable and planned.is_transformed(template_of(workload), self.revision):
-                names.add(name_of(workload))
+            is_transformed = is_pending and planned.is_transformed(template_of(workload), self.revision)
+            is_kept = not has_additions and planned.digest == template_digest(template_of(workload))
+            if is_transformed or (has_additions and is_reverted):
+                names |= {name_of(pod) for pod in _pods_of(discovery, workload) if not _predates_edits(pod, workload)}
+            elif is_kept and template_changes(workload):
+                # The update reverts nothing, although `is_outdated` has expected that.
+                names |= {name_of(pod) for pod in _pods_of(discovery, workload) if lacks_template(pod, workload)}
         return names
-
-    def _edited_at(self, discovery: PodDiscovery[Any]) -> dict[str, str]:
-        """Return, by StatefulSet, since when its new Pods get manual changes that Pulumi is about to revert.
-
-        A Deployment is paused, so it creates no Pod from a changed template.
-        """
-        return {
-            name_of(workload): min(change.time for change in changes)
-            for workload in (discovery.workloads() if self.templates else ())
-            if kind_of(workload) is WorkloadKind.STATEFULSET and (changes := template_changes(workload))
-        }
 
     def has_unknown_template(self, discovery: PodDiscovery[Any]) -> bool:
         """Return whether Pulumi could not preview the template of an existing workload."""
         unknown = {name for name, planned in self.templates.items() if not planned.digest}
         return bool(unknown) and any(name_of(workload) in unknown for workload in discovery.workloads())
+
+
+def _pods_of(discovery: PodDiscovery[Any], workload: Object) -> list[Object]:
+    return [pod for pod in discovery.pods() if (owner := identity_of(pod)) and owner.workload == name_of(workload)]
+
+
+def _predates_edits(pod: Object, workload: Object) -> bool:
+    """Return whether the Pod lacks the manual changes to its workload's template, so that their revert restores it."""
+    changes = template_changes(workload)
+    if not changes or not lacks_template(pod, workload):
+        return False
+    # A Deployment is paused, so it creates no Pod from a changed template.
+    if kind_of(workload) is WorkloadKind.DEPLOYMENT:
+        return True
+    # The Pod may have the first of several edits. The time of a copy does not show when a value was changed.
+    return all(pod["metadata"]["creationTimestamp"] < change.time for change in changes if not change.is_copied)

@@ -46,7 +46,13 @@ async def _planned(workload: Workload) -> PlannedTemplate:
     spec = (await state_of(workload.spec)).value
     if not (metadata and spec and metadata.get("generation")):
         return PlannedTemplate()
-    return PlannedTemplate.of(int(metadata["generation"]), spec["template"])
+    return PlannedTemplate.of(_in_api_format(metadata), spec["template"])
+
+
+def _in_api_format(metadata: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the SDK's `ObjectMeta` with the API's spelling of the keys that name the field managers."""
+    entries: list[Mapping[str, Any]] = metadata.get("managed_fields") or []
+    return {**metadata, "managedFields": [{**entry, "fieldsV1": entry.get("fields_v1")} for entry in entries]}
 
 
 def _assignment_props(

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,7 +13,8 @@ from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import storage_inputs
 from valkeyctl.dataplane.errors import ChangeRefusedError
-from valkeyctl.operations.check.pod_templates import check_restricted_endpoints, find_mutations
+from valkeyctl.operations.check.mutations import find_mutations
+from valkeyctl.operations.check.pod_templates import check_restricted_endpoints
 from valkeyctl.operations.inputs.change import parse_preflight
 
 Mutate = Callable[[Object], None]
@@ -101,6 +103,31 @@ def test_outdated_mutation_does_not_override_the_spec(cluster: Cluster, monkeypa
 def test_other_changes_are_not_adopted(cluster: Cluster, mutate: Mutate) -> None:
     cluster.mutate = mutate
     assert find_mutations(change({}, cluster.inputs(declare_once()))) == {}
+
+
+def add_and_normalize(pod: Object) -> None:
+    pod["containers"].append({"name": "injected"})
+    pod["containers"][0]["imagePullPolicy"] = "Always"
+    pod["containers"][0]["resources"]["requests"]["cpu"] = "0.1"
+    del pod["enableServiceLinks"]
+
+
+@pytest.mark.parametrize(
+    ("mutate", "field"),
+    [
+        (lambda pod: pod["securityContext"].update(runAsUser=1), "securityContext.runAsUser"),
+        (lambda pod: pod["containers"][0]["command"].insert(0, "wrap"), "containers[name=server].command"),
+        (lambda pod: pod["initContainers"].insert(0, {"name": "first"}), "initContainers"),
+        (prefix_image, "containers[name=server].image"),
+        (raise_requests, None),
+        (add_and_normalize, None),
+    ],
+)
+def test_overwritten_field_is_named_unless_it_is_accepted(cluster: Cluster, mutate: Mutate, field: str | None) -> None:
+    cluster.mutate, engine = mutate, Mock()
+    find_mutations(change({}, cluster.inputs(declare_once()), engine))
+    named = [call.args[0].split()[2] for call in engine.warn.call_args_list]
+    assert named == ([f"spec.template.spec.{field}"] if field else [])
 
 
 def test_failed_dry_run_keeps_the_previous_result(cluster: Cluster) -> None:

@@ -18,9 +18,15 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError, KubeError, OwnershipError
-from valkeyctl.kube.api.objects import Object, owner_of, path_of, with_added
+from valkeyctl.kube.api.objects import AddedMetadata, Object, owner_of, path_of, with_added
 from valkeyctl.kube.credential_writer import Acl, CredentialWriter, encode_data, first_value, with_uri
-from valkeyctl.kube.labels import OWNER_ANNOTATION, agent_name, connection_secret_name, instance_labels
+from valkeyctl.kube.labels import (
+    NO_RELOAD_ANNOTATIONS,
+    OWNER_ANNOTATION,
+    agent_name,
+    connection_secret_name,
+    instance_labels,
+)
 from valkeyctl.kube.ownership import kind_path, metadata_patch
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
@@ -162,12 +168,20 @@ def release(change: Change) -> None:
     owner_ids = new.owners
     targets = targets_of(new)
     _delete(api, [target for target in targets_of(old) if target not in targets], owner_ids, change.engine)
-    patch = metadata_patch(old.added_metadata, new.added_metadata)
+    patch = metadata_patch(_reloadable(old.added_metadata), _reloadable(new.added_metadata))
     patch = with_added(patch, {"annotations": {OWNER_ANNOTATION: new.owner}})
     for target in targets if (old.owner, old.added_metadata) != (new.owner, new.added_metadata) else ():
         with _explaining(target):
             if target.find(api, owner_ids) is not None:
                 api.merge(target.path, {"metadata": patch})
+
+
+def _reloadable(added: AddedMetadata | None) -> AddedMetadata:
+    """Return the added metadata with which Reloader still restarts an application after a change of its password."""
+    return {
+        name: {key: value for key, value in entries.items() if key not in NO_RELOAD_ANNOTATIONS}
+        for name, entries in (added or {}).items()
+    }
 
 
 def delete(change: Change) -> None:
@@ -327,4 +341,5 @@ def _create(api: Api, desired: AssignmentInputs, target: Target, fields: Object)
         "labels": instance_labels(desired.instance, desired.architecture),
         "annotations": {OWNER_ANNOTATION: desired.owner},
     }
+    api = api.with_metadata(_reloadable(api.added_metadata))
     api.apply(target.path, {"apiVersion": target.api_version, "kind": target.kind, "metadata": metadata, **fields})

@@ -48,6 +48,7 @@ from valkeyctl.operations.plan.stranded import (
     stranded_sentinels,
 )
 from valkeyctl.operations.steps.auth.pods import list_hashes, servers_using
+from valkeyctl.operations.steps.manual_changes import disown_template_defaults
 from valkeyctl.operations.steps.pods.code import CodeStore
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.pods.repair import restore_selector_labels
@@ -222,6 +223,7 @@ def _roll_out(sentinels: SentinelSet, engine: Engine, previous_revision: str) ->
     if (workload := discovery.workload()) is not None and not replicas_of(workload):
         scale(discovery.api, discovery.namespace, workload, sentinels.replicas)
         engine.info(f"scaled StatefulSet {discovery.set_name} from 0 back to {sentinels.replicas} Pods")
+    disown_template_defaults(discovery.api, discovery.namespace, discovery.workloads())
     for step in restore_selector_labels(discovery.api, sentinels.pods()):
         engine.info(step.message)
     evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name, engine)
