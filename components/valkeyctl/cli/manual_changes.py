@@ -17,11 +17,12 @@ from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     NAME_LABEL,
     ORDINAL_LABEL,
+    ROLE_LABEL,
     SHARD_LABEL,
     primary_service_name,
     replicas_service_name,
 )
-from valkeyctl.kube.managed_fields import ManualChange, comparable_changes, recreators
+from valkeyctl.kube.managed_fields import ManualChange, comparable_changes, manual_changes, recreators
 from valkeyctl.kube.ownership import ObjectRef, kind_path
 from valkeyctl.kube.revert_dry_run import effective_changes
 from valkeyctl.kube.stray_endpoints import find_stray_slices
@@ -76,8 +77,9 @@ def change_conditions(api: Api, namespace: str, instance: str, owner: str) -> li
 def _object_condition(api: Api, namespace: str, instance: str, ref: ObjectRef, item: Object) -> Condition | None:
     path = kind_path(ref.api_version, ref.kind, namespace, ref.name)
     candidates = comparable_changes(item)
-    selectors = [one for one in candidates if ref.kind == "Service" and one.is_within("spec", "selector")]
-    is_misrouted = bool(selectors) and _has_wrong_selector(api, path, instance)
+    selectors = [one for one in manual_changes(item) if ref.kind == "Service" and one.is_within("spec", "selector")]
+    may_be_declared = not any(one in candidates for one in selectors)
+    is_misrouted = bool(selectors) and _has_wrong_selector(api, path, instance, may_be_declared=may_be_declared)
     changes = _confirmed(api, path, candidates)
     if is_misrouted:
         changes = list(dict.fromkeys((*selectors, *changes)))
@@ -95,12 +97,21 @@ def _confirmed(api: Api, path: str, candidates: list[ManualChange]) -> list[Manu
         return [change for change in candidates if not change.is_copied]
 
 
-def _has_wrong_selector(api: Api, path: str, instance: str) -> bool:
-    """Return whether the Service is known to select other Pods. A field that was changed back keeps its manager."""
-    with suppress(KubeError):
+def _has_wrong_selector(api: Api, path: str, instance: str, *, may_be_declared: bool) -> bool:
+    """Return whether the Service is known to select other Pods. A field that was changed back keeps its manager.
+
+    The selector of a recreated Service `may_be_declared` by a transformation. It is then wrong only if it makes `-rw`
+    or `-ro` select the Pods regardless of their role.
+    """
+    try:
         service = api.get(path)
-        return (service["spec"].get("selector") or {}) != _declared_selector(service["metadata"], instance)
-    return False
+    except KubeError:
+        return False
+    selector = service["spec"].get("selector") or {}
+    declared = _declared_selector(service["metadata"], instance)
+    if may_be_declared:
+        return bool(selector) and not declared and ROLE_LABEL not in selector
+    return selector != declared
 
 
 def _declared_selector(metadata: Object, instance: str) -> Mapping[str, str]:
@@ -135,5 +146,5 @@ def _may_be_served(api: Api, api_version: str) -> bool:
 def _stray_conditions(api: Api, namespace: str, instance: str) -> Iterator[Condition]:
     with suppress(KubeError):
         for service in find_stray_slices(api, namespace, instance):
-            message = f"Service {service} has the endpoints of an added selector. Run `pulumi up` to delete them"
+            message = f"Service {service} still has the endpoints of a removed selector. Run `pulumi up` to delete them"
             yield Condition(OBJECTS_UNCHANGED, Status.FALSE, WRONG_ENDPOINTS, message)

@@ -22,6 +22,7 @@ from valkeyctl.kube.labels import (
     NAME_LABEL,
     ORDINAL_LABEL,
     OWNER_ANNOTATION,
+    ROLE_LABEL,
     SERVICE_LABEL,
     SHARD_LABEL,
 )
@@ -92,6 +93,22 @@ def test_status_reports_a_selector(fake: FakeApi, api: Api, name: str, selector:
     (condition,) = change_conditions(api, "valkey", "sessions", OWNER)
     assert (condition.reason == WRONG_ENDPOINTS) is is_misrouted
     assert change_conditions(api, "valkey", "sessions", "another/owner") == []
+
+
+@pytest.mark.parametrize(
+    ("name", "selector", "reasons"),
+    [
+        ("sessions-sentinel", {"app": "transformed"}, ["Recreated"]),
+        ("sessions-rw", ALL_MEMBERS | {ROLE_LABEL: "primary"}, ["Recreated"]),
+        ("sessions-rw", ALL_MEMBERS, [WRONG_ENDPOINTS, "Recreated"]),
+    ],
+)
+def test_recreated_service_is_misrouted_only_if_that_is_certain(
+    fake: FakeApi, api: Api, name: str, selector: Object, reasons: list[str]
+) -> None:
+    put_service(fake, name, selector=selector)
+    fake.objects[f"{SERVICES}/{name}"]["metadata"]["managedFields"] = [copy_by("backup", SELECTOR["fieldsV1"])]
+    assert [one.reason for one in change_conditions(api, "valkey", "sessions", OWNER)] == reasons
 
 
 def set_defaults(_stored: Object, written: Object) -> str:
