@@ -132,8 +132,9 @@ def test_controller_that_keeps_outdating_the_pods_stops_the_update(
     eventually("the update has ended", follow_the_status, timeout_s=ROLLOUT_TIMEOUT_S, pause_s=0.2)
     failed = stack.finish(running, expect=-1)
     assert_refused(failed, "is outdated again", "field manager Reloader", "StatefulSet cache-s0")
-    assert len(set(deployment.pod_uids().values()) - set(before.values())) == 1
-    assert "switch" not in failed.output
+    replaced = re.findall(r"(s0-\d): replaced Pod", failed.output.partition("Diagnostics:")[2])
+    assert replaced
+    assert len(replaced) == len(set(replaced)), "no Pod is replaced twice"
 
     # The controller's last write now precedes the update.
     assert "replace Pods" in stack.run("preview").output

@@ -35,7 +35,7 @@ def eviction_error(pod: PodState, message: str) -> BlockedError:
     """Return the error for a new Pod that its kubelet has evicted. `message` is that of the Pod's status."""
     return BlockedError(
         f"the kubelet of {pod.node} has evicted the new Pod {pod.pod}",
-        cause=one_line(message, _MAX_MESSAGE_LENGTH),
+        cause=one_line(message, _MAX_MESSAGE_LENGTH).rstrip("."),
         remedy=f"{_REVERT} If the eviction was unrelated, just run `pulumi up` again.",
     )
 
