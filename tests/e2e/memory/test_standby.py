@@ -131,6 +131,9 @@ def test_failed_standby_gets_no_more_waits_and_still_syncs_on_a_fast_link(instan
             pause_s=1,
         )
 
+    def is_linked() -> bool:
+        return all(standby.info(pod)["master_link_status"] == "up" for pod in standby.instance.pods())
+
     with ExitStack() as slowness:
         for link in links:
             link.limit(2_000_000)
@@ -144,7 +147,9 @@ def test_failed_standby_gets_no_more_waits_and_still_syncs_on_a_fast_link(instan
                 link.limit(9_000_000)
             await_failures(4)
             slowness.close()
-            wait_until_current(standby, source)
+            # The cache would evict the marker of `wait_until_current` before the standby's next attempt.
+            eventually("the standby has synced", is_linked, timeout_s=TIMEOUT_S, pause_s=2)
+    wait_until_current(standby, source)
     print(flood, stalled_s)  # noqa: T201 - `-rP` shows it
     assert source.metric(primary, "write_throttle_seconds_total") == stalled_s
     assert flood.errors == {}
