@@ -118,10 +118,10 @@ class Inputs(Generic[ArgsT_co]):
         return as_field(self.derive(lambda: encode(function())))
 
     def digest(self) -> str:
-        """Return a hash of the arguments and of this release, like `field`. It leaves out how to reach the objects."""
+        """Return a hash of the arguments and of this release, like `field`. It leaves out the instance's `Location`."""
 
         def compute() -> str:
-            values = self.spec.model_dump(mode="json", exclude={"namespace", "connection"})
+            values = self.spec.model_dump(mode="json", exclude=set(Location.model_fields))
             return sha256(json.dumps([VERSION, values], sort_keys=True).encode()).hexdigest()[:16]
 
         return self.field(compute)

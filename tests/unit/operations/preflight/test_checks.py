@@ -102,5 +102,5 @@ def test_any_property_may_be_unknown() -> None:
     inputs["objects"] = [{**item, "name": UNKNOWN} for item in inputs["objects"]]
     for key in inputs.keys() - {"objects"}:
         parsed = parse_preflight({**inputs, key: UNKNOWN})
-        assert parsed.unknown == {key, "objects"}
+        assert parsed.unknown == {key, "objects"} - {"spec_digest"}, "the digest postpones no check"
         assert parsed.workload_kind is WorkloadKind.DEPLOYMENT
