@@ -200,6 +200,7 @@ def test_preview_announces_the_rollout_of_a_variable_that_the_team_keeps(stack: 
 
     preview = stack.run("preview").log.diagnostics()
     assert "replace Pods" in preview
+    assert "keep an old Pod" in preview
     assert "revert manual changes" not in preview
 
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)

@@ -14,7 +14,7 @@ from valkeyctl.kube.labels import CODE_ANNOTATION, CONFIG_ANNOTATION
 from valkeyctl.kube.pods.discovery import PodDiscovery, server_variable
 from valkeyctl.kube.pods.size import spec_memory_limit
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.pods.workloads import is_outdated, name_of, template_of
+from valkeyctl.kube.pods.workloads import lacks_template, name_of, template_of
 from valkeyctl.operations.inputs.templates import PlannedTemplate, containers_digest
 from valkeyctl.operations.observe.pending import PendingWrites
 
@@ -85,7 +85,7 @@ class ContainerChanges:
             return False
         current = containers_digest(template_of(workload))
         planned = self._planned(pod).containers or current
-        if planned == current and not is_outdated(manifest, workload):
+        if planned == current and not lacks_template(manifest, workload):
             return True
         return containers_digest(manifest) in (planned, *map(containers_digest, self.up_to_date[:1]))
 
