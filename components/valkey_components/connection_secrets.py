@@ -24,7 +24,7 @@ class _SecretNames(dict[str, str]):
         raise pulumi.RunError(
             f"instance {self._instance}: user {user!r} has no connection Secret\n"
             f"  cause: the instance has only {existing}\n"
-            f'  fix:   Correct the name, or add `"connection_secret": {{}}` to the entry of {user!r} in `users`.'
+            f'  fix:   Correct the name, or list {user!r} in `users` with `"connection_secret": {{}}`.'
         )
 
 

@@ -16,6 +16,7 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout, p
 from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.view import ClusterView
+from valkeyctl.kube.pods.state import Crash
 from valkeyctl.operations.inputs.props import parse_inputs
 from valkeyctl.operations.plan.rollout import plan_meanwhile, plan_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.plan.rollout_model import (
@@ -278,6 +279,13 @@ def test_restart_warning_lists_only_copies_first() -> None:
     assert restart_warning(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods) == "", (
         "no new Pod has failed"
     )
+
+
+def test_restart_warning_also_follows_a_crash_of_a_new_pod_that_runs_again() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    crash = Crash("server", "exited with 139", "2026-01-01T00:00:00Z", 25)
+    pods = {**rollout.pods, S11: replace(rollout.pods[S11], outdated=False, crashes=(crash,))}
+    assert "s1-0 (primary)" in restart_warning(ObservedCluster(rollout.spec, rollout.world.view()), pods)
 
 
 def test_preview_lists_pods_and_switchovers_in_order() -> None:

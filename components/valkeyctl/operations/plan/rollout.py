@@ -425,10 +425,11 @@ def _describe_order(entry: _OutdatedShard, final_primary: Member | None) -> Iter
 def restart_warning(instance: ObservedInstance, pods: Pods) -> str:
     """Return a warning that lists the outdated Pods that may fail if they restart now, or "" if there are none.
 
-    This applies while a Pod with the latest template runs no server. Members that are the only reachable copy of their
-    shard are listed first, then primaries.
+    This applies if a Pod with the latest template runs no server, or has crashed. Members that are the only reachable
+    copy of their shard are listed first, then primaries.
     """
-    new_pods_fail = any(pod.exists and not pod.needs_replacement and not pod.server_running for pod in pods.values())
+    up_to_date = (pod for pod in pods.values() if pod.exists and not pod.needs_replacement)
+    new_pods_fail = any(pod.crashes or not pod.server_running for pod in up_to_date)
     # A paused Deployment would recreate its Pod from the old template.
     at_risk = (pod for pod in pods.values() if pod.server_running and not pod.held_by)
     outdated = [pod.member for pod in at_risk if is_replaceable(pod, pods)]
