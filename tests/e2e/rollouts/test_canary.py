@@ -110,6 +110,27 @@ def test_eviction_by_the_kubelet_stops_the_rollout_and_the_revert_does_not_wait(
     deployment.assert_nothing_lost()
 
 
+def test_second_change_during_the_wait_keeps_the_same_old_pod(
+    deployment: Deployment[Any], group: ReplicationGroup
+) -> None:
+    stack = deployment.stack
+    good = stack.spec("cache")
+    former_primary = group.primary()
+    uid = deployment.pod_uids()[former_primary]
+    for changes in ({"containers": [{"name": "server", "env": [{"name": "UNTRIED"}]}]}, {"restart": "again"}):
+        deployment.change(rollout=LONG_WAIT, **changes)
+        running = stack.start("up", "--yes", "--skip-preview")
+        running.until(lambda mark: "2 of 3 Pods updated" in mark and bool(COUNTDOWN.search(mark)))
+        running.kill_all()
+        stack.cancel()
+        assert deployment.pod_uids()[former_primary] == uid
+
+    stack.change("cache", good)
+    stack.up()
+    assert deployment.pod_uids()[former_primary] == uid
+    deployment.assert_nothing_lost()
+
+
 def test_controller_that_keeps_outdating_the_pods_stops_the_update(
     deployment: Deployment[Any], group: ReplicationGroup
 ) -> None:

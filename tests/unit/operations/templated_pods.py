@@ -90,8 +90,12 @@ class Servers:
     """The part of an `ObservedInstance` that the canary reads: the primary, and each server's version."""
 
     versions: tuple[str, ...] = ("9.1.2", "9.1.5", "9.1.5")
+    primary: int = 0
     shards: dict[int, Any] = field(init=False)
 
     def __post_init__(self) -> None:
         servers = {Member(0, ordinal): Mock(version=version) for ordinal, version in enumerate(self.versions)}
-        self.shards = {0: Mock(primary=Member(0, 0), servers=servers)}
+        self.shards = {0: Mock(primary=Member(0, self.primary), servers=servers)}
+
+    def switchover_candidate(self, shard: int, preferred: int) -> Member:
+        return Member(shard, preferred)

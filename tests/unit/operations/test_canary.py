@@ -141,17 +141,57 @@ def test_wait_is_off_with_zero_and_for_an_only_member() -> None:
     assert pending(alone) == ""
 
 
-@pytest.mark.parametrize("flaw", ["agent restarted", "server starting", "terminating"])
-def test_pod_proves_nothing_unless_its_core_containers_have_run(flaw: str) -> None:
+@pytest.mark.parametrize("flaw", ["agent restarted", "sidecar restarted", "server starting", "terminating"])
+def test_pod_proves_nothing_unless_all_its_containers_have_run(flaw: str) -> None:
     shard = rolled_out_to_replicas(template(**VARIABLE), age_s=100)
     status = shard.manifests[2]["status"]
     if flaw == "agent restarted":
         status["initContainerStatuses"][0]["state"]["running"]["startedAt"] = in_seconds(-5)
+    elif flaw == "sidecar restarted":
+        status["containerStatuses"].append({"name": "logger", "state": {"running": {"startedAt": in_seconds(-30)}}})
     elif flaw == "server starting":
         status["containerStatuses"][0]["started"] = False
     else:
         shard.manifests[2] = terminating(shard.manifests[2], in_seconds(30))
     assert pending(shard)
+
+
+def test_init_container_that_has_completed_is_no_exit() -> None:
+    shard = rolled_out_to_replicas(template(initContainers=[{"name": "setup", "image": "busybox"}]), age_s=100)
+    completed = {"name": "setup", "started": False, "state": {"terminated": {"exitCode": 0}}}
+    shard.manifests[2]["status"]["initContainerStatuses"].append(completed)
+    assert pending(shard) == ""
+
+
+@pytest.mark.parametrize("second_change", [TRIED["label"], UNTRIED["image"]], ids=["label", "image"])
+def test_second_change_during_an_unfinished_rollout_keeps_the_pod_from_before_it(second_change: Object) -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE))
+    declared = template(**VARIABLE, **second_change)
+    assert "replace the Pods of the unfinished rollout first" in preview(shard, declared)[-1]
+    shard.declare(declared)
+    canary = shard.begin()
+    demoted: Any = Servers(primary=2)
+    assert canary.pending(REPLACE_LAST, shard.states(), demoted)
+    assert canary.switch_back(REPLACE_LAST, shard.states(), demoted) == SwitchPrimaries({0: 0})
+
+    replace_untried = Replace((Member(0, 1),))
+    assert canary.switch_back(replace_untried, shard.states(), SERVERS) is None
+    assert pending(shard, replace_untried, canary) == ""
+    shard.create(2, 1)
+    assert canary.switch_back(REPLACE_LAST, shard.states(), demoted) is None, "the primary is up to date"
+    assert "s left" in canary.pending(REPLACE_LAST, shard.states(), demoted)
+
+
+def test_old_pods_that_differ_only_by_admission_or_a_label_need_no_switch_back() -> None:
+    shard = Shard()
+    shard.create(2, 100)["spec"]["containers"].append({"name": "injected"})
+    shard.declare(template(**TRIED["label"]))
+    shard.create(1, 1)
+    shard.declare(template(**VARIABLE))
+    for primary in (1, 2):
+        servers: Any = Servers(primary=primary)
+        assert shard.begin().switch_back(REPLACE_LAST, shard.states(), servers) is None
+        assert shard.begin().pending(REPLACE_LAST, shard.states(), servers) == ""
 
 
 def test_replica_that_lags_does_not_restart_the_wait() -> None:
@@ -184,6 +224,9 @@ def test_revert_does_not_wait_even_if_no_good_pod_is_left() -> None:
     shard.create(2, 1)
     shard.create(1, 1)
     assert pending(shard) == ""
+    old, *new = shard.states()
+    with_volume = replace(old, volume_change=VolumeChange.REMOVE)
+    assert shard.begin().pending(REPLACE_LAST, [with_volume, *new], SERVERS) == ""
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""How long the core containers of a Pod have been running, according to its status. Pure, but for the current time.
+"""How long the containers of a Pod have been running, according to its status. Pure, but for the current time.
 
 The times come from the Pod's Kubernetes node, so they assume that the local clock agrees with that node's.
 """
@@ -13,11 +13,14 @@ _RESTART_MARGIN_S = 10
 
 
 def running_s(pod: Object) -> float:
-    """Return the seconds for which all core containers have run without an exit.
+    """Return the seconds for which all containers, including the sidecars, have run without an exit.
 
     The result is 0 while one of them is down or has not passed its startup probe, and for a terminating Pod.
     """
-    statuses = _core(pod.get("status") or {}, "initContainerStatuses", "containerStatuses")
+    init_containers: list[Object] = pod["spec"].get("initContainers") or []
+    run_once = {container["name"] for container in init_containers if container.get("restartPolicy") != "Always"}
+    every = _items(pod.get("status") or {}, "initContainerStatuses", "containerStatuses")
+    statuses = [status for status in every if status["name"] not in run_once]
     if terminating(pod) or any(status.get("started") is False for status in statuses):
         return 0.0
     started_at = (status["state"].get("running", {}).get("startedAt") for status in statuses)
@@ -25,7 +28,7 @@ def running_s(pod: Object) -> float:
 
 
 def ready_s(pod: Object) -> float:
-    """Return the seconds for which the Pod has been Ready without an exit of a core container."""
+    """Return the seconds for which the Pod has been Ready without an exit."""
     ready = condition_of(pod, "Ready")
     if ready.get("status") != "True":
         return 0.0
@@ -34,8 +37,9 @@ def ready_s(pod: Object) -> float:
 
 def liveness_timeout_s(pod: Object) -> int:
     """Return the seconds within which a liveness probe that always fails has visibly restarted its core container."""
-    containers = _core(pod["spec"], "initContainers", "containers")
-    probes = [container["livenessProbe"] for container in containers if "livenessProbe" in container]
+    containers = _items(pod["spec"], "initContainers", "containers")
+    core = (container for container in containers if container["name"] in CORE_CONTAINERS)
+    probes = [container["livenessProbe"] for container in core if "livenessProbe" in container]
     return _RESTART_MARGIN_S + max(map(_time_to_fail_s, probes), default=0)
 
 
@@ -44,5 +48,5 @@ def _time_to_fail_s(probe: Object) -> int:
     return last_start_s + probe["timeoutSeconds"]
 
 
-def _core(parent: Object, *lists: str) -> list[Object]:
-    return [item for name in lists for item in parent.get(name) or () if item["name"] in CORE_CONTAINERS]
+def _items(parent: Object, *lists: str) -> list[Object]:
+    return [item for name in lists for item in parent.get(name) or ()]

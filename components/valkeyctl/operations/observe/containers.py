@@ -9,14 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.objects import Object, annotation_of
-from valkeyctl.kube.labels import CODE_ANNOTATION, CONFIG_ANNOTATION
+from valkeyctl.kube.labels import CODE_ANNOTATION, CONFIG_ANNOTATION, CONTROLLER_REVISION_LABEL
 from valkeyctl.kube.pods.discovery import PodDiscovery, server_variable
 from valkeyctl.kube.pods.size import spec_memory_limit
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.pods.workloads import lacks_template, name_of, template_of
+from valkeyctl.kube.pods.workloads import lacks_template, name_of, revision_of, template_of
 from valkeyctl.operations.inputs.templates import PlannedTemplate, containers_digest
 from valkeyctl.operations.observe.pending import PendingWrites
+from valkeyctl.operations.plan.canary import is_running_old_pod
 
 #: The variables of the server container that select the failover mode of a replication group.
 _FAILOVER_MODE = ("VALKEY_ARCHITECTURE", "VALKEY_AUTOMATIC_FAILOVER")
@@ -59,14 +61,26 @@ class ContainerChanges:
         A repair of an edited image or a deleted PVC, and a return to the last successful update, restore what has
         already run.
         """
-        if not pod.server_running:
+        revision = self._pending.revision or pod.template_revision
+        is_revert = revision == self._previous_revision and pod.revision != revision
+        if is_revert or not pod.server_running:
             return False
         if pod.volume_change is not None and not pod.volume_terminating:
             return True
-        revision = self._pending.revision or pod.template_revision
-        is_revert = revision == self._previous_revision and pod.revision != revision
         is_repair = bool(pod.changed_images) and pod.revision == revision
-        return pod.outdated and not is_revert and not is_repair and not self._keeps_containers(pod)
+        return pod.outdated and not is_repair and not self._keeps_containers(pod)
+
+    def left_by_unfinished_rollout(self, shard: int) -> frozenset[Member]:
+        """Return the outdated members with other containers, from a later template, than the shard's oldest one.
+
+        An earlier update has created them, and may have ended before they had proven anything.
+        """
+        old_pods = (pod for pod in self._pods if pod.member.shard == shard and is_running_old_pod(pod))
+        by_age = sorted((pod for pod in old_pods if pod.uid in self._manifests), key=lambda pod: pod.created_at)
+        if not by_age:
+            return frozenset()
+        oldest = self._manifests[by_age[0].uid]
+        return frozenset(pod.member for pod in by_age[1:] if _has_other_containers(self._manifests[pod.uid], oldest))
 
     def can_follow(self, old: PodState, new: PodState) -> bool:
         """Return whether, as far as their Pods show, the old server can stay a replica of the new one.
@@ -91,6 +105,15 @@ class ContainerChanges:
 
     def _planned(self, pod: PodState) -> PlannedTemplate:
         return self._pending.templates.get(pod.workload, PlannedTemplate())
+
+
+def _has_other_containers(pod: Object, other: Object) -> bool:
+    """Return whether the containers differ, and their templates too. Otherwise only admission has changed them."""
+    return _template_id(pod) != _template_id(other) and containers_digest(pod) != containers_digest(other)
+
+
+def _template_id(pod: Object) -> tuple[str, str | None]:
+    return revision_of(pod), pod["metadata"]["labels"].get(CONTROLLER_REVISION_LABEL)
 
 
 def _replication_terms(pod: Object) -> tuple[object, ...]:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.operations.plan.rollout_model import ObservedInstance, Pods, Replace, RolloutStep, SwitchPrimaries
 
 
@@ -17,17 +17,30 @@ def disrupts_ready_pod(step: RolloutStep, pods: Sequence[PodState]) -> bool:
     return isinstance(step, SwitchPrimaries) and any(pod.ready for pod in pods if pod.outdated)
 
 
-def last_old_pods(step: Replace, pods: Pods) -> list[PodState]:
+def last_old_pods(step: Replace, pods: Pods, untried: Collection[Member]) -> list[PodState]:
     """Return the Pods that `step` replaces although no other old server of their shard is running.
 
-    The only member of a shard is left out, because no new Pod can run beside it.
+    The `untried` members, which an unfinished rollout has left, do not count as old. The only member of a shard is left
+    out, because no new Pod can run beside it.
     """
     found: list[PodState] = []
     for member in step.members:
         others = [pod for pod in pods.values() if pod.member.shard == member.shard and pod.member != member]
-        if others and not any(map(_is_running_old_pod, others)):
+        if others and not any(is_running_old_pod(pod) and pod.member not in untried for pod in others):
             found.append(pods[member])
     return found
+
+
+def may_switch_back(old: PodState, pods: Pods, instance: ObservedInstance, untried: Collection[Member]) -> bool:
+    """Return whether a shard's last old Pod should become its primary again, so that the rollout replaces it last.
+
+    That does not help if the shard gets its first volumes, because its Pods then go in ascending order (ADR 32).
+    """
+    shard = old.member.shard
+    gets_volumes = any(pod.volume_change is VolumeChange.ADD for pod in pods.values() if pod.member.shard == shard)
+    if instance.shards[shard].primary not in untried or gets_volumes:
+        return False
+    return instance.switchover_candidate(shard, old.member.ordinal) == old.member
 
 
 def promotions_of_new_pods(
@@ -48,5 +61,6 @@ def has_one_minor_version(instance: ObservedInstance, shard: int) -> bool:
     return len({minor_version(server.version) for server in instance.shards[shard].servers.values()}) == 1
 
 
-def _is_running_old_pod(pod: PodState) -> bool:
+def is_running_old_pod(pod: PodState) -> bool:
+    """Return whether the Pod has a server, and the rollout has yet to replace it."""
     return pod.needs_replacement and pod.server_running and not pod.terminating

@@ -23,3 +23,5 @@ def describe_waits(desired: AssignmentInputs, plan: UpdatePlan, changes: Contain
     if not is_proven and any(map(changes.changes_containers, plan.replaced)):
         scope = " in each shard" if desired.shards > 1 else ""
         yield f"keep an old Pod{scope} until a new one has run for {desired.min_ready_s} s (`rollout.minReadySeconds`)"
+        if any(map(changes.left_by_unfinished_rollout, range(desired.shards))):
+            yield "replace the Pods of the unfinished rollout first; a primary among them switches back"

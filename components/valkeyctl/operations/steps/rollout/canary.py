@@ -29,6 +29,7 @@ from valkeyctl.operations.plan.canary import (
     disrupts_ready_pod,
     has_one_minor_version,
     last_old_pods,
+    may_switch_back,
     promotions_of_new_pods,
 )
 from valkeyctl.operations.plan.rollout_model import (
@@ -121,6 +122,23 @@ class Canary:
         self._check_evictions()
         self._check_exits(pod for pod in pods if pod.ready and self._is_new(pod))
 
+    def switch_back(
+        self, step: RolloutStep, pods: Sequence[PodState], instance: ObservedInstance
+    ) -> RolloutStep | None:
+        """Return a switchover to take instead of `step`, if an unfinished rollout has demoted the Pod that must stay.
+
+        The planner replaces replicas first. It would begin with that Pod, before any new one could prove anything.
+        """
+        if not isinstance(step, Replace) or step.not_running or not self._needs_proof:
+            return None
+        changes = self._changes(pods)
+        by_member = rollout_pods(pods)
+        untried = _untried_members(step, changes, instance)
+        for old in last_old_pods(step, by_member, untried):
+            if may_switch_back(old, by_member, instance, untried) and changes.changes_containers(old):
+                return SwitchPrimaries({old.member.shard: old.member.ordinal})
+        return None
+
     def pending(self, step: RolloutStep, pods: Sequence[PodState], instance: ObservedInstance | None = None) -> str:
         """Return what to wait for before `step` stops a server, switches over or ends the rollout, or "".
 
@@ -157,18 +175,25 @@ class Canary:
         revert = " To revert, run `pulumi up` with the previous release." if tries_code else ""
         raise DeadlineExceededError(f"timed out {reason}", remedy=f"Find the cause with `valkeyctl status`.{revert}")
 
+    @property
+    def _needs_proof(self) -> bool:
+        return self.min_ready_s > 0 and _Subject.CONTAINERS not in self._proven
+
+    def _changes(self, pods: Sequence[PodState]) -> ContainerChanges:
+        return ContainerChanges(self.discovery, pods, PendingWrites(), self.previous_revision)
+
     def _gives_up_old_copy(self, step: RolloutStep, pods: Sequence[PodState], instance: ObservedInstance) -> bool:
         """Return whether a shard's data would depend on untried containers alone after the step.
 
         The copy that a rollout keeps is normally the former primary, so that a new Pod also serves clients meanwhile.
         If that server could not follow the new primary, the switchover waits instead.
         """
-        if not self.min_ready_s or _Subject.CONTAINERS in self._proven:
+        if not self._needs_proof:
             return False
-        changes = ContainerChanges(self.discovery, pods, PendingWrites(), self.previous_revision)
+        changes = self._changes(pods)
         given_up: list[PodState] = []
         if isinstance(step, Replace):
-            given_up = last_old_pods(step, rollout_pods(pods))
+            given_up = last_old_pods(step, rollout_pods(pods), _untried_members(step, changes, instance))
         elif isinstance(step, SwitchPrimaries):
             for old, new in promotions_of_new_pods(step, rollout_pods(pods), instance):
                 has_same_format = has_one_minor_version(instance, old.member.shard) and not self.has_modules
@@ -186,7 +211,7 @@ class Canary:
         uids = {pod.uid for pod in candidates}
         trials = [self._trial(subject, pod) for pod in self.discovery.pods() if pod["metadata"]["uid"] in uids]
         if (longest := max(trials, key=lambda trial: trial.elapsed_s, default=None)) is None:
-            return "waiting for a Pod with the new template"
+            return "waiting for a Pod with the new template; if an earlier rollout is unfinished, revert that one first"
         if reason := self._count_down(longest):
             self._check_exits(candidates)
         else:
@@ -270,6 +295,18 @@ class Canary:
         # The revision covers neither a Pulumi transform nor a volume. The Pods that a revert keeps are the older ones.
         follows_old_pods = self._old_pods_created_until is not None and pod.created_at > self._old_pods_created_until
         return has_untried_template or follows_old_pods
+
+
+def _untried_members(step: Replace, changes: ContainerChanges, instance: ObservedInstance) -> set[Member]:
+    """Return the members that an unfinished rollout has left in the shards of `step`.
+
+    They count as old beside a server that does not respond or has another minor version, because it may lack the data.
+    """
+    untried: set[Member] = set()
+    for member in step.members:
+        if member in instance.shards[member.shard].servers and has_one_minor_version(instance, member.shard):
+            untried |= changes.left_by_unfinished_rollout(member.shard)
+    return untried
 
 
 def _is_code_mixed(pods: Sequence[PodState]) -> bool:

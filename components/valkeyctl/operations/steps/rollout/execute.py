@@ -123,6 +123,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         step = plan_rollout(instance, pods, self._options)
         if isinstance(step, SwitchPrimaries) and replacer.pending_dns(_members(step.primaries)):
             step = plan_meanwhile(instance, pods, self._options) or step
+        step = replacer.canary.switch_back(step, replacer.pods, instance) or step
         step = await_extra_copies(instance, pods, step) or step
         disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
         if disrupts and (reason := self._sidecars.pending(replacer.pods)):
