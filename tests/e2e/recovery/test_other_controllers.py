@@ -29,6 +29,7 @@ SPEC = replication.small(
     replicas=1,
     persistence={"size": "64Mi"},
     podAnnotations={"example.com/team": "a"},
+    containers=[{"name": "server", "env": [{"name": "TEAM", "value": "example.com/team"}]}],
     scheduling={"nodeSelector": {"kubernetes.io/os": "linux"}},
     networking={"access": {"annotations": {"example.com/team": "a"}}},
     backup={"destination": {"pvc": {"claimName": "backups"}}},
@@ -155,8 +156,9 @@ def test_scheduler_that_changes_no_value_is_not_reported(stack: Stack, kube: Kub
 
 
 def test_fields_that_leave_the_spec_are_removed_although_the_scheduler_owns_them(stack: Stack, kube: Kube) -> None:
-    stack.merge(INSTANCE, podAnnotations=None, scheduling=None, networking=None)
+    stack.merge(INSTANCE, podAnnotations=None, containers=None, scheduling=None, networking=None)
 
+    assert "keep an old Pod" in stack.run("preview").log.diagnostics()
     update = stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert "revert manual changes" not in update.log.diagnostics()
     for kind, name in (("statefulsets", SERVERS), ("pods", f"{SERVERS}-0"), ("services", f"{INSTANCE}-rw")):

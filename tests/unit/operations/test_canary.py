@@ -1,5 +1,6 @@
 """What a rollout waits for, what it does not wait for, and what stops it besides a crash."""
 
+from copy import deepcopy
 from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
@@ -11,6 +12,7 @@ from tests.unit.operations.templated_pods import DAY_S, VARIABLE, Object, Server
 from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import SILENT
+from valkeyctl.kube.field_paths import FieldPath, field_path
 from valkeyctl.kube.labels import CODE_ANNOTATION
 from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.kube.pods.workloads import ChangedImage, revision_of
@@ -56,8 +58,12 @@ def pending(shard: Shard, step: RolloutStep = REPLACE_LAST, canary: Canary | Non
     return (canary or shard.begin()).pending(step, shard.states(), SERVERS)
 
 
-def preview(shard: Shard, planned: Object, min_ready_s: int = 60) -> list[str]:
-    writes = PendingWrites(revision_of(planned), {"sessions-s0": PlannedTemplate.of({"generation": 1}, planned)})
+def preview(shard: Shard, planned: Object, min_ready_s: int = 60, taken_back: tuple[FieldPath, ...] = ()) -> list[str]:
+    """Return the waits for the result of Pulumi's dry run, which keeps the fields that the update has `taken_back`."""
+    written = PlannedTemplate.of({"generation": 1}, planned)
+    if taken_back:
+        written = replace(written, additions=taken_back, reverts="1")
+    writes = PendingWrites(revision_of(planned), {"sessions-s0": written})
     pods = list(writes.applied_to(shard.states(), shard).values())
     plan = UpdatePlan(replaced=tuple(pod for pod in pods if pod.needs_replacement))
     assert plan.replaced
@@ -105,6 +111,23 @@ def test_transform_waits_only_if_it_changes_the_containers() -> None:
     assert (preview(Shard(), labeled), pending(rolled_out_to_replicas(labeled))) == ([], "")
     assert preview(Shard(), changed)
     assert pending(rolled_out_to_replicas(changed))
+
+
+@pytest.mark.parametrize(
+    ("name", "is_default", "waits"),
+    [("securityContext", False, True), ("securityContext", True, False), ("nodeSelector", False, False)],
+)
+def test_preview_names_the_wait_for_a_removed_field_that_another_manager_shares(
+    name: str, *, is_default: bool, waits: bool
+) -> None:
+    shard = Shard()
+    shard.statefulset["spec"]["template"]["spec"]["nodeSelector"] = {"pool": "a"}
+    after_removal = deepcopy(shard.statefulset)
+    if not is_default:
+        del after_removal["spec"]["template"]["spec"][name]
+    shard.api = Mock(**{"merge.return_value": after_removal})
+    shared = (field_path("spec", "template", "spec", name),)
+    assert bool(preview(shard, template(restart="now"), taken_back=shared)) is waits
 
 
 def test_only_the_last_old_pod_waits_and_only_once() -> None:

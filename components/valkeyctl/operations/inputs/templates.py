@@ -9,7 +9,7 @@ from hashlib import sha256
 from typing import cast
 
 from valkeyctl.kube.api.objects import Object, annotation_of
-from valkeyctl.kube.field_paths import FieldPath
+from valkeyctl.kube.field_paths import FieldPath, field_path, is_covered
 from valkeyctl.kube.labels import (
     CODE_ANNOTATION,
     CONFIG_ANNOTATION,
@@ -33,6 +33,11 @@ _SIZED = (
     "termination_grace_period_seconds",
     MEMORY_LIMIT_VARIABLE,
     REVISION_ANNOTATION,
+)
+#: The fields of a workload that `containers_digest` covers.
+_CONTAINER_FIELDS = tuple(
+    field_path("spec", "template", "spec", name)
+    for name in ("containers", "initContainers", "securityContext", "volumes")
 )
 
 
@@ -69,6 +74,15 @@ class PlannedTemplate:
             additions=tuple(dict.fromkeys(change.path for change in template_changes(workload))),
             reverts=annotation_of(workload, REVERTS_ANNOTATION),
         )
+
+    @property
+    def container_additions(self) -> tuple[FieldPath, ...]:
+        """The `additions` to the containers, their security context or their volumes."""
+        return tuple(path for path in self.additions if any(is_covered(path, one) for one in _CONTAINER_FIELDS))
+
+    def reverts_fields_of(self, workload: Object) -> bool:
+        """Return whether the real write removes the `additions` from the live `workload`."""
+        return self.reverts != annotation_of(workload, REVERTS_ANNOTATION)
 
     def is_transformed(self, template: Object, revision: str) -> bool:
         """Return whether it differs from the live `template` in more than the spec's `revision` accounts for."""

@@ -39,6 +39,7 @@ class ContainerChanges:
         self._workloads = {name_of(workload): workload for workload in discovery.workloads()}
         self._pods = pods
         self._pending = pending
+        self._losing_fields = pending.losing_container_fields(discovery)
         self._previous_revision = previous_revision
 
     def manifests(self, pods: Iterable[PodState]) -> list[Object]:
@@ -95,7 +96,7 @@ class ContainerChanges:
         """Compare like with like where possible, because admission may change a Pod but not its template."""
         manifest = self._manifests.get(pod.uid)
         workload = self._workloads.get(pod.workload)
-        if manifest is None or workload is None:
+        if manifest is None or workload is None or pod.pod in self._losing_fields:
             return False
         current = containers_digest(template_of(workload))
         planned = self._planned(pod).containers or current

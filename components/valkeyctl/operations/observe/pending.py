@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from valkeyctl.kube.api.objects import Object, annotation_of
-from valkeyctl.kube.labels import REVERTS_ANNOTATION, WorkloadKind
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.pods.volumes import Claim, claim_name
@@ -64,15 +64,28 @@ class PendingWrites:
             planned = self.templates.get(name_of(workload), PlannedTemplate())
             path = workload_path(kind_of(workload), discovery.namespace, name_of(workload))
             has_additions = has_effect(discovery.api, path, workload, planned.additions)
-            is_reverted = planned.reverts != annotation_of(workload, REVERTS_ANNOTATION)
             is_pending = planned.generation > workload["metadata"].get("generation", 0)
             is_transformed = is_pending and planned.is_transformed(template_of(workload), self.revision)
             is_kept = not has_additions and planned.digest == template_digest(template_of(workload))
-            if is_transformed or (has_additions and is_reverted):
-                names |= {name_of(pod) for pod in _pods_of(discovery, workload) if not _predates_edits(pod, workload)}
+            if is_transformed or (has_additions and planned.reverts_fields_of(workload)):
+                names |= _pods_with_edits(discovery, workload)
             elif is_kept and template_changes(workload):
                 # The update reverts nothing, although `is_outdated` has expected that.
                 names |= {name_of(pod) for pod in _pods_of(discovery, workload) if lacks_template(pod, workload)}
+        return names
+
+    def losing_container_fields(self, discovery: PodDiscovery[Any]) -> set[str]:
+        """Return the names of the Pods whose containers or volumes have a field that the update takes back and removes.
+
+        Pulumi's dry run keeps such a field, because another manager still owns it.
+        """
+        names = set[str]()
+        for workload in discovery.workloads() if self.templates else ():
+            planned = self.templates.get(name_of(workload), PlannedTemplate())
+            path = workload_path(kind_of(workload), discovery.namespace, name_of(workload))
+            removed = planned.container_additions if planned.reverts_fields_of(workload) else ()
+            if has_effect(discovery.api, path, workload, removed):
+                names |= _pods_with_edits(discovery, workload)
         return names
 
     def has_unknown_template(self, discovery: PodDiscovery[Any]) -> bool:
@@ -83,6 +96,11 @@ class PendingWrites:
 
 def _pods_of(discovery: PodDiscovery[Any], workload: Object) -> list[Object]:
     return [pod for pod in discovery.pods() if (owner := identity_of(pod)) and owner.workload == name_of(workload)]
+
+
+def _pods_with_edits(discovery: PodDiscovery[Any], workload: Object) -> set[str]:
+    """Return the names of the workload's Pods, except those that a revert of its template restores."""
+    return {name_of(pod) for pod in _pods_of(discovery, workload) if not _predates_edits(pod, workload)}
 
 
 def _predates_edits(pod: Object, workload: Object) -> bool:
