@@ -11,6 +11,7 @@ from tests.agent.pods import NAMESPACE, eventually
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from tests.support.core import core_on_newest, each_version
+from valkeyctl.agent.reconcile.replication import TIMEOUT_S
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.model import Member
@@ -71,6 +72,18 @@ def test_agents_restore_monitoring_that_ended_before_they_saw_the_primary_confir
         sentinels.execute_on_all("SENTINEL REMOVE", NAME)
         pods.pods[FIRST].start_agent()
         eventually(lambda: sentinels.agreed_primary() == FIRST and pods.settled(FIRST), pods, 30)
+
+
+def test_agents_restore_monitoring_while_they_wait_for_a_replica() -> None:
+    """A rollout of the Sentinels waits for that, also in the revert of a template whose servers keep crashing."""
+    with sentinel_group("9.1") as (pods, sentinels):
+        pods.kill_pod(THIRD)
+        eventually(lambda: f"reconciling: {THIRD}: wait until it responds" in pods.logs(), pods)
+        for ordinal in range(3):
+            sentinels.execute_on([ordinal], "SENTINEL REMOVE", NAME)
+            eventually(lambda: len(sentinels.query().monitoring) == 3, pods, TIMEOUT_S / 2)
+        assert sentinels.agreed_primary() == FIRST
+        assert "reconcile failed" not in pods.logs(), "the first reconcile is still waiting"
 
 
 @pytest.mark.parametrize(("persistent", "state_lost"), [(True, True), (True, False), (False, False)])

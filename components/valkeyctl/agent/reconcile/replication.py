@@ -6,6 +6,7 @@ If a Lease or Sentinels select the primary, every pass reads their current choic
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -33,6 +34,7 @@ from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action, Demote, Promote, Switchover
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
 from valkeyctl.dataplane.sentinel.conditions import SentinelReport, report_sentinels
+from valkeyctl.dataplane.sentinel.plan import missing_monitors
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
@@ -86,6 +88,8 @@ TIMEOUT_S = 60.0
 """Seconds after which a reconcile reports failure and is retried later."""
 SENTINEL_FALLBACK_TIMEOUT_S = 10.0
 """Seconds allowed for reconciling the Sentinels after the reconcile of the servers has failed."""
+MONITOR_CHECK_S = 2.0
+"""Seconds between two checks for restarted Sentinels, while a reconcile only waits for servers."""
 
 
 def recreate_endpoints(context: ReconcileContext, state: DesiredGroup) -> None:
@@ -133,6 +137,7 @@ class ReplicationHealer:
         self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter, status.zones)
         self._is_monitored = env.architecture == FAILOVER and state.replication.source is None
         self._sentinel_report: SentinelReport | None = None
+        self._monitors_checked_at = time.monotonic()
 
     def find_problems(self) -> Sequence[str] | None:
         """Observe the servers and the Sentinels, and describe the next pass. See `Healer`."""
@@ -160,7 +165,7 @@ class ReplicationHealer:
             deadline_s=TIMEOUT_S,
             operation=reporter,
             missing_since=reporter.context.missing_since,
-            planner=self._plan,
+            planner=self._plan_and_restore_monitors,
         )
         self._reconcile_sentinels(TIMEOUT_S)
 
@@ -205,6 +210,29 @@ class ReplicationHealer:
         reporter = self._reporter
         primary = self._mode.primary or elected
         return sentinel_reconciler(reporter.context.local, self._group.dns, reporter.state, reporter.endpoints, primary)
+
+    def _plan_and_restore_monitors(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+        """Plan the next pass. If it only waits, let restarted Sentinels monitor the primary meanwhile.
+
+        A replica can stay down for longer than a rollout of the Sentinels waits for that (ADR 16).
+        """
+        next_plan = self._plan(spec, view)
+        only_waits = isinstance(next_plan, Steps) and not next_plan.actions
+        is_check_due = time.monotonic() - self._monitors_checked_at >= MONITOR_CHECK_S
+        if self._is_monitored and only_waits and is_check_due:
+            self._restore_monitors()
+            self._monitors_checked_at = time.monotonic()
+        return next_plan
+
+    def _restore_monitors(self) -> None:
+        """Send `SENTINEL MONITOR` where it is missing. The next check repeats a step that has failed."""
+        with closing(self._sentinel_reconciler(None)) as work:
+            steps = missing_monitors(work.spec, work.observe())
+            self._reporter.check_interrupted()
+            failed = work.apply(steps)
+        for step in steps:
+            if step not in failed:
+                self._reporter.announce(step.describe())
 
     def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
         """Plan the next pass for the current primary, and update the EndpointSlices to match."""

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.plan import Plan, PlanBuilder
+from valkeyctl.dataplane.reconcile.plan import Plan, PlanBuilder, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec, SentinelsView, SentinelView, majority
 from valkeyctl.dataplane.sentinel.stale_entries import prune, release_leaving
@@ -251,6 +251,14 @@ def plan(spec: SentinelSpec, view: SentinelsView) -> Plan[Action]:
     set_info_period(state, builder, fast=preferred is not None)
     await_discovery(state, builder)
     return builder.plan()
+
+
+def missing_monitors(spec: SentinelSpec, view: SentinelsView) -> list[Action]:
+    """Return the steps of `plan` that let a Sentinel monitor the primary which another Sentinel already monitors."""
+    next_plan = plan(spec, view)
+    if not isinstance(next_plan, Steps) or not SentinelState(spec, view).agreeing:
+        return []
+    return [step for step in next_plan.actions if isinstance(step, Monitor) and not isinstance(step, Remonitor)]
 
 
 def stop_monitoring(state: SentinelState, builder: PlanBuilder[Action]) -> None:
