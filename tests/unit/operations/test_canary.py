@@ -179,6 +179,20 @@ def test_pod_proves_nothing_unless_all_its_containers_have_run(flaw: str) -> Non
     assert pending(shard)
 
 
+def test_wait_names_a_sidecar_that_keeps_exiting_and_its_restarts_are_no_progress() -> None:
+    shard = rolled_out_to_replicas(template(**VARIABLE))
+    canary = shard.begin()
+    deadlines: list[float] = []
+    for restarts in (1, 2):
+        running = {"running": {"startedAt": in_seconds(-1)}}
+        sidecar = {"name": "cron", "state": running, "restartCount": restarts}
+        for ordinal in (1, 2):
+            shard.manifests[ordinal]["status"]["containerStatuses"][1:] = [sidecar]
+        assert "s left, counted from the last restart of its container cron" in pending(shard, canary=canary)
+        deadlines.append(canary.deadline.at)
+    assert deadlines[0] == deadlines[1]
+
+
 def test_init_container_that_has_completed_is_no_exit() -> None:
     shard = rolled_out_to_replicas(template(initContainers=[{"name": "setup", "image": "busybox"}]), age_s=100)
     completed = {"name": "setup", "started": False, "state": {"terminated": {"exitCode": 0}}}

@@ -17,14 +17,16 @@ def running_s(pod: Object) -> float:
 
     The result is 0 while one of them is down or has not passed its startup probe, and for a terminating Pod.
     """
-    init_containers: list[Object] = pod["spec"].get("initContainers") or []
-    run_once = {container["name"] for container in init_containers if container.get("restartPolicy") != "Always"}
-    every = _items(pod.get("status") or {}, "initContainerStatuses", "containerStatuses")
-    statuses = [status for status in every if status["name"] not in run_once]
+    statuses = _long_running_statuses(pod)
     if terminating(pod) or any(status.get("started") is False for status in statuses):
         return 0.0
     started_at = (status["state"].get("running", {}).get("startedAt") for status in statuses)
     return min(map(age_s, started_at), default=0.0)
+
+
+def restarted_containers(pod: Object) -> list[str]:
+    """Return the names of the containers, including the sidecars, that the kubelet has restarted."""
+    return [status["name"] for status in _long_running_statuses(pod) if status.get("restartCount")]
 
 
 def ready_s(pod: Object) -> float:
@@ -41,6 +43,14 @@ def liveness_timeout_s(pod: Object) -> int:
     core = (container for container in containers if container["name"] in CORE_CONTAINERS)
     probes = [container["livenessProbe"] for container in core if "livenessProbe" in container]
     return _RESTART_MARGIN_S + max(map(_time_to_fail_s, probes), default=0)
+
+
+def _long_running_statuses(pod: Object) -> list[Object]:
+    """Return the statuses of all containers, except the init containers that run to completion."""
+    init_containers: list[Object] = pod["spec"].get("initContainers") or []
+    run_once = {container["name"] for container in init_containers if container.get("restartPolicy") != "Always"}
+    every = _items(pod.get("status") or {}, "initContainerStatuses", "containerStatuses")
+    return [status for status in every if status["name"] not in run_once]
 
 
 def _time_to_fail_s(probe: Object) -> int:

@@ -15,13 +15,13 @@ from typing import Any
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import DeadlineExceededError
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import SLOW_POLL_S, Poll
 from valkeyctl.kube.api.objects import Object, age_s
 from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import Crash, PodState, pod_state_of, read_pod_states, server_has_run
-from valkeyctl.kube.pods.uptime import liveness_timeout_s, ready_s, running_s
+from valkeyctl.kube.pods.uptime import liveness_timeout_s, ready_s, restarted_containers, running_s
 from valkeyctl.kube.pods.workloads import identity_of, is_observed, name_of
 from valkeyctl.operations.observe.containers import ContainerChanges
 from valkeyctl.operations.observe.pending import PendingWrites
@@ -59,12 +59,16 @@ class _Subject(Enum):
 
 @dataclass(frozen=True)
 class _Trial:
-    """The seconds for which a Pod has met a `goal`, and must meet it. The goal completes "waiting for"."""
+    """The seconds for which a Pod has met a `goal`, and must meet it. The goal completes "waiting for".
+
+    `restarted` names the containers whose exits have made the time start over.
+    """
 
     pod: str
     goal: str
     elapsed_s: float
     required_s: int
+    restarted: Sequence[str] = ()
 
 
 @dataclass
@@ -222,12 +226,11 @@ class Canary:
         name = name_of(pod)
         if subject is _Subject.CODE:
             required_s = liveness_timeout_s(pod)
-            return _Trial(
-                name, f"Pod {name} to stay Ready for {required_s} s with the new code", ready_s(pod), required_s
-            )
+            goal = f"Pod {name} to stay Ready for {required_s} s with the new code"
+            return _Trial(name, goal, ready_s(pod), required_s, restarted_containers(pod))
         # Readiness does not count, because a replica that lags under load loses it without any fault of its template.
         goal = f"the new Pod {name} to run for {self.min_ready_s} s (`rollout.minReadySeconds`)"
-        return _Trial(name, goal, running_s(pod), self.min_ready_s)
+        return _Trial(name, goal, running_s(pod), self.min_ready_s, restarted_containers(pod))
 
     def _await_restarted(self, pods: Sequence[PodState]) -> str:
         """Return what to wait for in the new Pods that crashed before the update, or "".
@@ -249,7 +252,10 @@ class Canary:
             return ""
         self.deadline.record((trial.pod, trial.goal), Milestone.STAYED_READY, int(trial.elapsed_s))
         rounded_s = math.ceil(remaining_s / _COUNTDOWN_STEP_S) * _COUNTDOWN_STEP_S
-        return f"waiting for {trial.goal}: {min(rounded_s, trial.required_s)} s left"
+        line = f"waiting for {trial.goal}: {min(rounded_s, trial.required_s)} s left"
+        if trial.restarted:
+            return f"{line}, counted from the last restart of its container {join_names(trial.restarted)}"
+        return line
 
     def _check_exits(self, pods: Iterable[PodState]) -> None:
         for pod in pods:
