@@ -2,12 +2,12 @@
 
 import json
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Collection, Generator
 from contextlib import contextmanager
 
 from tests.e2e.chaos.history import Outcome
 from tests.e2e.chaos.instances import NODES, Instances
-from tests.e2e.chaos.plan import FAILOVER, INSTANCES, REPLICA, Action
+from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, REPLICA, Action
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.sandbox import Sandbox
 from valkeyctl.dataplane.placement.tolerance import FAULT_TOLERANT
@@ -51,6 +51,9 @@ class TwoNodes:
                 outcome.colocated.append(name)
             if not lost and name in (FAILOVER, REPLICA):
                 outcome.spared.append(name)
+        is_partition = outcome.step.action in (Action.ISOLATE_NODE, Action.PARTITION_PODS)
+        if is_partition and outvotes_a_pair(residents, instances.primaries[CLUSTER], instances.servers(CLUSTER)):
+            outcome.colocated.append(CLUSTER)
         if outcome.step.action is Action.PARTITION_PODS:
             # Replicas on one node do not replace a primary that still reaches the API server.
             outcome.exposed += [name for name in (FAILOVER, REPLICA) if instances.primaries[name][0] in residents]
@@ -70,6 +73,18 @@ class TwoNodes:
         stack = self._instances.stack
         (status,) = json.loads(stack.valkeyctl("status", name, "--namespace", stack.namespace, "--json"))
         return "".join(each["message"] for each in status["conditions"] if each["type"] == FAULT_TOLERANT)
+
+
+def outvotes_a_pair(residents: Collection[str], primaries: Collection[str], servers: Collection[str]) -> bool:
+    """Return whether a node that is cut off can replace a cluster primary that has a replica on the other node.
+
+    A node with most primaries elects its own replicas, which lack what that replica confirms during the partition.
+    All arguments are names of Pods. `residents` are those on the node that is cut off.
+    """
+    others = [pod for pod in primaries if pod not in residents]
+    has_majority = 2 * len(others) < len(primaries)
+    copies_outside = Counter(_shard_of(pod) for pod in servers if pod not in residents)
+    return has_majority and any(copies_outside[_shard_of(pod)] > 1 for pod in others)
 
 
 def _shard_of(pod: str) -> str:
