@@ -22,6 +22,7 @@ from tests.e2e.chaos.plan import (
     specs_of,
     steps_of,
 )
+from tests.e2e.chaos.two_nodes import outvotes_a_pair
 
 HEALED_S, ENDED_S = 100, 200
 STORED, MISSING = 0, 1
@@ -75,6 +76,19 @@ def test_write_gap_on_two_nodes(spared: list[str], gap_s: int, expected: list[Ru
     history.outcomes[0].spared = spared
     history.writes = [write for write in history.writes if write.client.instance != FAILOVER or write.sent_s > gap_s]
     assert broken_rules(history) == expected
+
+
+@pytest.mark.parametrize(
+    ("residents", "expected"),
+    [
+        pytest.param(["s0-2", "s1-0", "s2-0"], True, id="the other primary has a replica beside it"),
+        pytest.param(["s0-1", "s0-2", "s1-0", "s2-0"], False, id="the other primary is alone"),
+        pytest.param(["s0-2", "s1-2", "s2-0"], False, id="the node has a minority of the primaries"),
+    ],
+)
+def test_only_a_majority_outvotes_a_primary_and_its_replica(residents: list[str], *, expected: bool) -> None:
+    servers = [f"s{shard}-{ordinal}" for shard in range(3) for ordinal in range(3)]
+    assert outvotes_a_pair(residents, ["s0-0", "s1-0", "s2-0"], servers) is expected
 
 
 def test_write_concurrent_with_the_read_is_not_lost() -> None:

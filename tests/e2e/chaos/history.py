@@ -70,7 +70,8 @@ class Outcome:
         exposed: The instances that are documented to be unavailable until this fault is removed.
         on_two_nodes: Whether the Pods run on two Kubernetes nodes.
         spared: The instances whose primary is not on the failed one of those, and so must keep serving.
-        colocated: The instances with a primary and its replica on the node that loses, so `WAIT 1` guarantees nothing.
+        colocated: The instances with a primary and its replica on the failed node, or on the minority side of a
+            partition. `WAIT 1` guarantees nothing for them.
         lost: The writes that were first found missing after this step.
         error: Why the step did not end with Ready instances, spread primaries and an empty preview.
         degraded_s: When the effect of a pair's condition was first observed, or None if it never was.
