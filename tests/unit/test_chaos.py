@@ -22,7 +22,7 @@ from tests.e2e.chaos.plan import (
     specs_of,
     steps_of,
 )
-from tests.e2e.chaos.two_nodes import outvotes_a_pair
+from tests.e2e.chaos.two_nodes import outvoted_primaries, paired_primaries
 
 HEALED_S, ENDED_S = 100, 200
 STORED, MISSING = 0, 1
@@ -43,18 +43,18 @@ def broken_rules(history: History) -> list[Rule]:
 
 @pytest.mark.parametrize("instance", INSTANCES)
 @pytest.mark.parametrize(
-    ("action", "confirmed", "expected"),
+    ("action", "confirmations", "expected"),
     [
-        (Action.POWER_LOSS, True, [Rule.CONFIRMED]),
-        (Action.POWER_LOSS, False, []),
-        (PAIR, False, [Rule.ACKNOWLEDGED]),
-        (Action.DRAIN, False, [Rule.ACKNOWLEDGED]),
-        (Action.KILLED_SCALE, False, [Rule.ACKNOWLEDGED]),
+        (Action.POWER_LOSS, 1, [Rule.CONFIRMED]),
+        (Action.POWER_LOSS, 0, []),
+        (PAIR, 0, [Rule.ACKNOWLEDGED]),
+        (Action.DRAIN, 0, [Rule.ACKNOWLEDGED]),
+        (Action.KILLED_SCALE, 0, [Rule.ACKNOWLEDGED]),
     ],
 )
-def test_lost_write(instance: str, action: Action | Pair, *, confirmed: bool, expected: list[Rule]) -> None:
+def test_lost_write(instance: str, action: Action | Pair, confirmations: int, expected: list[Rule]) -> None:
     history = steady(action)
-    history.writes.append(Write(MISSING, Client(instance, "", "direct"), 1, 2, confirmed, "old"))
+    history.writes.append(Write(MISSING, Client(instance, "", "direct"), 1, 2, confirmations, "old"))
     assert broken_rules(history) == expected
 
 
@@ -81,19 +81,41 @@ def test_write_gap_on_two_nodes(spared: list[str], gap_s: int, expected: list[Ru
 @pytest.mark.parametrize(
     ("residents", "expected"),
     [
-        pytest.param(["s0-2", "s1-0", "s2-0"], True, id="the other primary has a replica beside it"),
-        pytest.param(["s0-1", "s0-2", "s1-0", "s2-0"], False, id="the other primary is alone"),
-        pytest.param(["s0-2", "s1-2", "s2-0"], False, id="the node has a minority of the primaries"),
+        pytest.param(["s0-2", "s1-0", "s2-0"], ["s0-0"], id="the other primary has a replica beside it"),
+        pytest.param(["s0-1", "s0-2", "s1-0", "s2-0"], [], id="the other primary is alone"),
+        pytest.param(["s0-2", "s1-2", "s2-0"], [], id="the node has a minority of the primaries"),
     ],
 )
-def test_only_a_majority_outvotes_a_primary_and_its_replica(residents: list[str], *, expected: bool) -> None:
+def test_only_a_majority_outvotes_a_primary_and_its_replica(residents: list[str], expected: list[str]) -> None:
     servers = [f"s{shard}-{ordinal}" for shard in range(3) for ordinal in range(3)]
-    assert outvotes_a_pair(residents, ["s0-0", "s1-0", "s2-0"], servers) is expected
+    assert outvoted_primaries(residents, ["s0-0", "s1-0", "s2-0"], servers) == expected
+
+
+def test_only_a_primary_with_its_own_replica_on_the_node_is_paired() -> None:
+    assert paired_primaries(["s0-0", "s1-0", "s2-0"], ["s0-0", "s0-1", "s1-0", "s2-1", "s2-2"]) == ["s0-0"]
+
+
+@pytest.mark.parametrize(
+    ("instance", "key", "confirmations", "expected"),
+    [
+        pytest.param(CLUSTER, "paired", 1, [], id="the replica beside the primary confirmed"),
+        pytest.param(CLUSTER, "paired", 2, [Rule.CONFIRMED], id="both replicas confirmed"),
+        pytest.param(CLUSTER, "other", 1, [Rule.CONFIRMED], id="another shard"),
+        pytest.param(REPLICA, "paired", 1, [Rule.CONFIRMED], id="another instance"),
+    ],
+)
+def test_colocated_shard_needs_two_confirmations(
+    instance: str, key: str, confirmations: int, expected: list[Rule]
+) -> None:
+    history = steady(Action.ISOLATE_NODE)
+    history.outcomes[0].colocated = {CLUSTER: ["paired"]}
+    history.writes.append(Write(MISSING, Client(instance, "", "direct"), 1, 2, confirmations, "old", key))
+    assert broken_rules(history) == expected
 
 
 def test_write_concurrent_with_the_read_is_not_lost() -> None:
     history = steady(Action.SCALE)
-    history.writes.append(Write(MISSING, history.clients[0], ENDED_S - 1, ENDED_S + 1, confirmed=True))
+    history.writes.append(Write(MISSING, history.clients[0], ENDED_S - 1, ENDED_S + 1, confirmations=1))
     assert broken_rules(history) == []
 
 

@@ -45,7 +45,8 @@ class Campaign:
         self._two_nodes = TwoNodes(self._instances) if two_nodes else None
         if self._two_nodes:
             self._two_nodes.separate_primary_from_sentinels()
-        self._workload = Workload(self._instances, self._history)
+        self._confirmations = 2 if two_nodes else 1  # What docs/guarantees.md tells a client to wait for.
+        self._workload = Workload(self._instances, self._history, confirmations=self._confirmations)
 
     def run(self) -> list[str]:
         """Perform the steps and return the violations. Stops early only if the instances do not recover."""
@@ -63,7 +64,7 @@ class Campaign:
         (self._folder / "history.json").write_text(json.dumps({"epoch_s": time.time() - time.monotonic(), **document}))
         (self._folder / "timeline.svg").write_text(timeline.render(history, f"Fault campaign, seed {self._seed}"))
         shutil.move(self._sandbox.keep("the end of the campaign"), self._folder / "end")
-        confirmed = [write.client.instance for write in history.writes if write.confirmed]
+        confirmed = [write.client.instance for write in history.writes if write.confirmations >= self._confirmations]
         assert set(confirmed) == set(INSTANCES), "WAIT confirmed no write of an instance"
         log.info("%d writes, %d confirmed by WAIT, %d violations", len(history.writes), len(confirmed), len(violations))
         return violations

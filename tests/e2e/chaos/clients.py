@@ -114,10 +114,12 @@ class Workload:
 
     Each Kubernetes node has a client of each `-rw` Service, and of each third of the cluster's slots. Each member of a
     replication group also has a client on its own node, which finds a primary that the Service no longer routes to.
+    Every second write is followed by `WAIT`, which asks for `confirmations` replicas.
     """
 
-    def __init__(self, instances: Instances, history: History) -> None:
+    def __init__(self, instances: Instances, history: History, *, confirmations: int) -> None:
         self._instances, self._history = instances, history
+        self._confirmations = confirmations
         self._numbers, self._stopped = itertools.count(), threading.Event()
         self._keys = {
             Client(CLUSTER, node, f"slots-{third}"): [
@@ -172,8 +174,8 @@ class Workload:
                     continue
                 acknowledged_s, count = time.monotonic(), count + 1
                 term = probe.parse_info(reply[1])["master_replid"] if fenced else ""
-                confirmed = count % 2 == 0 and _is_confirmed(connection)
-                self._history.writes.append(Write(number, client, sent_s, acknowledged_s, confirmed, term))
+                confirmations = _wait_for_replicas(connection, self._confirmations) if count % 2 == 0 else 0
+                self._history.writes.append(Write(number, client, sent_s, acknowledged_s, confirmations, term, key))
 
 
 def keys_of(instances: Instances, primary: str) -> list[str]:
@@ -182,8 +184,9 @@ def keys_of(instances: Instances, primary: str) -> list[str]:
     return [key for key in KEYS if key_slot(key.encode()) in slots]
 
 
-def _is_confirmed(connection: _NodeConnection) -> bool:
+def _wait_for_replicas(connection: _NodeConnection, replicas: int) -> int:
+    """Return how many replicas confirm the connection's writes in time, which can be fewer than `replicas`."""
     try:
-        return connection.execute(["WAIT", 1, WAIT_TIMEOUT_MS]) >= 1
+        return connection.execute(["WAIT", replicas, WAIT_TIMEOUT_MS])
     except ERRORS:
-        return False
+        return 0

@@ -41,14 +41,15 @@ class Client(NamedTuple):
 
 
 class Write(NamedTuple):
-    """An acknowledged write. `confirmed` is the result of `WAIT 1`, and `term` is the primary's replication ID."""
+    """An acknowledged write. `confirmations` is the reply of `WAIT`, and `term` is the primary's replication ID."""
 
     number: int
     client: Client
     sent_s: float
     acknowledged_s: float
-    confirmed: bool = False
+    confirmations: int = 0
     term: str = ""
+    key: str = ""
 
 
 class Ending(StrEnum):
@@ -70,8 +71,8 @@ class Outcome:
         exposed: The instances that are documented to be unavailable until this fault is removed.
         on_two_nodes: Whether the Pods run on two Kubernetes nodes.
         spared: The instances whose primary is not on the failed one of those, and so must keep serving.
-        colocated: The instances with a primary and its replica on the failed node, or on the minority side of a
-            partition. `WAIT 1` guarantees nothing for them.
+        colocated: By instance, the keys of the shards with a primary and its replica on the failed node, or on the
+            minority side of a partition. Only `WAIT 2` guarantees their writes.
         lost: The writes that were first found missing after this step.
         error: Why the step did not end with Ready instances, spread primaries and an empty preview.
         degraded_s: When the effect of a pair's condition was first observed, or None if it never was.
@@ -87,11 +88,16 @@ class Outcome:
     exposed: list[str] = field(default_factory=list)
     on_two_nodes: bool = False
     spared: list[str] = field(default_factory=list)
-    colocated: list[str] = field(default_factory=list)
+    colocated: dict[str, list[str]] = field(default_factory=dict)
     lost: list[Write] = field(default_factory=list)
     error: str = ""
     degraded_s: float | None = None
     ending: Ending | None = None
+
+    def is_guaranteed(self, write: Write) -> bool:
+        """Return whether enough replicas have confirmed a write that it must survive this step."""
+        is_colocated = write.key in self.colocated.get(write.client.instance, ())
+        return write.confirmations >= (2 if is_colocated else 1)
 
 
 class Rule(StrEnum):
@@ -144,8 +150,8 @@ class History:
         is_pair = isinstance(action, Pair)
         for instance in INSTANCES:
             lost = [write for write in outcome.lost if write.client.instance == instance]
-            confirmed = [write for write in lost if write.confirmed]
-            if confirmed and instance not in outcome.colocated:
+            confirmed = [write for write in lost if outcome.is_guaranteed(write)]
+            if confirmed:
                 yield Rule.CONFIRMED, f"{len(confirmed)} lost, starting with {confirmed[0]}"
             elif lost and (is_pair or action in LOSSLESS or instance in outcome.spared):
                 yield Rule.ACKNOWLEDGED, f"{len(lost)} lost, starting with {lost[0]}"

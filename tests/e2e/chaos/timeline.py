@@ -37,7 +37,7 @@ def render(history: History, title: str) -> str:
                 start, end = max(gaps, key=lambda gap: gap[1] - gap[0])
                 labels.append(_text(x(start), y - 10, f"{end - start:.0f}s"))
             if lost := [write for write in outcome.lost if write.client.instance == name]:
-                color = VIOLATION if any(write.confirmed for write in lost) else LOST
+                color = VIOLATION if any(outcome.is_guaranteed(write) for write in lost) else LOST
                 shapes += [_box(x(write.sent_s), x(write.sent_s) + 2, y + 7, 5, color) for write in lost]
                 labels.append(_text(left, y + 23, str(len(lost)), color))
     for name, y in lanes.items():

@@ -5,9 +5,10 @@ from collections import Counter
 from collections.abc import Collection, Generator
 from contextlib import contextmanager
 
+from tests.e2e.chaos.clients import KEYS, keys_of
 from tests.e2e.chaos.history import Outcome
 from tests.e2e.chaos.instances import NODES, Instances
-from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, REPLICA, Action
+from tests.e2e.chaos.plan import CLUSTER, FAILOVER, REPLICA, Action
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.sandbox import Sandbox
 from valkeyctl.dataplane.placement.tolerance import FAULT_TOLERANT
@@ -44,16 +45,15 @@ class TwoNodes:
         """Record what the loss of `outcome.node` may cost. Asserts that `status` warns of each expected outage."""
         instances = self._instances
         residents = instances.residents(outcome.node)
-        copies = Counter(_shard_of(pod) for pod in residents)
-        for name in INSTANCES:
-            lost = [pod for pod in instances.primaries[name] if pod in residents]
-            if any(copies[_shard_of(pod)] > 1 for pod in lost):
-                outcome.colocated.append(name)
-            if not lost and name in (FAILOVER, REPLICA):
+        for name in (FAILOVER, REPLICA):
+            if instances.primaries[name][0] not in residents:
                 outcome.spared.append(name)
-        is_partition = outcome.step.action in (Action.ISOLATE_NODE, Action.PARTITION_PODS)
-        if is_partition and outvotes_a_pair(residents, instances.primaries[CLUSTER], instances.servers(CLUSTER)):
-            outcome.colocated.append(CLUSTER)
+            elif paired_primaries(instances.primaries[name], residents):
+                outcome.colocated[name] = KEYS
+        paired = paired_primaries(instances.primaries[CLUSTER], residents)
+        if outcome.step.action in (Action.ISOLATE_NODE, Action.PARTITION_PODS):
+            paired += outvoted_primaries(residents, instances.primaries[CLUSTER], instances.servers(CLUSTER))
+        outcome.colocated[CLUSTER] = [key for primary in paired for key in keys_of(instances, primary)]
         if outcome.step.action is Action.PARTITION_PODS:
             # Replicas on one node do not replace a primary that still reaches the API server.
             outcome.exposed += [name for name in (FAILOVER, REPLICA) if instances.primaries[name][0] in residents]
@@ -75,16 +75,21 @@ class TwoNodes:
         return "".join(each["message"] for each in status["conditions"] if each["type"] == FAULT_TOLERANT)
 
 
-def outvotes_a_pair(residents: Collection[str], primaries: Collection[str], servers: Collection[str]) -> bool:
-    """Return whether a node that is cut off can replace a cluster primary that has a replica on the other node.
+def paired_primaries(primaries: Collection[str], residents: Collection[str]) -> list[str]:
+    """Return the primaries that share a node with one of their replicas. `residents` are the Pods on that node."""
+    copies = Counter(_shard_of(pod) for pod in residents)
+    return [pod for pod in primaries if pod in residents and copies[_shard_of(pod)] > 1]
+
+
+def outvoted_primaries(residents: Collection[str], primaries: Collection[str], servers: Collection[str]) -> list[str]:
+    """Return the cluster primaries that a node that is cut off replaces, although they have a replica beside them.
 
     A node with most primaries elects its own replicas, which lack what that replica confirms during the partition.
     All arguments are names of Pods. `residents` are those on the node that is cut off.
     """
     others = [pod for pod in primaries if pod not in residents]
     has_majority = 2 * len(others) < len(primaries)
-    copies_outside = Counter(_shard_of(pod) for pod in servers if pod not in residents)
-    return has_majority and any(copies_outside[_shard_of(pod)] > 1 for pod in others)
+    return paired_primaries(others, [pod for pod in servers if pod not in residents]) if has_majority else []
 
 
 def _shard_of(pod: str) -> str:
