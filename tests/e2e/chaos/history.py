@@ -95,7 +95,7 @@ class Outcome:
     ending: Ending | None = None
 
     def is_guaranteed(self, write: Write) -> bool:
-        """Return whether enough replicas have confirmed a write that it must survive this step."""
+        """Return whether a write must survive this step, given the number of replicas that confirmed it."""
         is_colocated = write.key in self.colocated.get(write.client.instance, ())
         return write.confirmations >= (2 if is_colocated else 1)
 

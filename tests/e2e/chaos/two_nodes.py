@@ -82,9 +82,10 @@ def paired_primaries(primaries: Collection[str], residents: Collection[str]) -> 
 
 
 def outvoted_primaries(residents: Collection[str], primaries: Collection[str], servers: Collection[str]) -> list[str]:
-    """Return the cluster primaries that a node that is cut off replaces, although they have a replica beside them.
+    """Return the cluster primaries that can lose writes confirmed by `WAIT 1` when the other node is cut off.
 
-    A node with most primaries elects its own replicas, which lack what that replica confirms during the partition.
+    If that node has most primaries, it promotes its own replicas. A primary that shares its node with a replica
+    still gets confirmations until `cluster-node-timeout` has passed.
     All arguments are names of Pods. `residents` are those on the node that is cut off.
     """
     others = [pod for pod in primaries if pod not in residents]
