@@ -16,6 +16,8 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.replication import FAILOVER, REPLICA, ReplicationGroup
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.platform.platform import local
+from valkeyctl.dataplane.model import DNS_CACHE_S
+from valkeyctl.kube.api.objects import age_s
 
 RESUME_TIMEOUT_S = 20
 FENCE_TIMEOUT_S = 10
@@ -77,6 +79,10 @@ def shard(module_sandbox: Sandbox, stack: Stack, name: str) -> Iterator[Shard]:
     by_role = {probe.command(kube, stack.namespace, pod["metadata"]["name"], "ROLE").split()[0]: pod for pod in pods}
     client = client_beside(module_sandbox, stack, name, by_role["slave"])
     architecture = SPECS[name]["architecture"]
+    if architecture == FAILOVER:
+        # A Sentinel client finds the replica by its host name, and the previous test may have just replaced that Pod.
+        server = by_role["slave"]["status"]["containerStatuses"][0]
+        time.sleep(max(0, DNS_CACHE_S - age_s(server["state"]["running"]["startedAt"])))
     if architecture == "cluster":
         instance = Cluster(kube, stack, client, name)
     else:
