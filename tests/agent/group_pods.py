@@ -50,6 +50,11 @@ _VERBS = {"GET": "get", "PUT": "update", "PATCH": "patch", "POST": "create", "DE
 _MOUNT_HOSTS = 'mount --bind "$0" /etc/hosts && exec "$@"'
 
 
+def node_of(member: Member) -> str:
+    """Return the name of the member's Kubernetes node."""
+    return f"node{member.ordinal}"
+
+
 @dataclass
 class GroupPod(Pod):
     """A simulated Pod of a replication group. `group` is the group that it belongs to."""
@@ -78,7 +83,7 @@ class GroupPod(Pod):
             **self.group.environment,
             "VALKEY_DECLARED": str(self.group.root / KEY),
             "POD_UID": self.address,
-            "NODE_NAME": f"node{self.member.ordinal}",
+            "NODE_NAME": node_of(self.member),
             HOSTS_VARIABLE: str(self.folder / "hosts"),
         }
 
@@ -186,7 +191,7 @@ class GroupPods(Pods):
             f"{PODS}/{pod.name}",
             {
                 "metadata": {"name": pod.name, "uid": pod.address, "ownerReferences": owners},
-                "spec": {"nodeName": f"node{member.ordinal}"},
+                "spec": {"nodeName": node_of(member)},
                 "status": {"podIP": pod.address, "containerStatuses": running},
             },
         )
@@ -229,7 +234,10 @@ class GroupPods(Pods):
                 spec, self.directory, self.dialer, deadline_s=deadline_s, operation=ProgressLog(lease.check)
             )
             self.publish_state(replace(self.desired, formed=True))
-            endpoints = {m: replace(node.endpoint, uid=node.endpoint.address) for m, node in view.nodes.items()}
+            endpoints = {
+                member: replace(node.endpoint, uid=node.endpoint.address, node_name=node_of(member))
+                for member, node in view.nodes.items()
+            }
             primary = next(endpoints[member] for member, node in view.nodes.items() if node.upstream is None)
             self.after_reconcile(primary.member)
             status = InstanceStatus(phase="Ready", primaries={"s0": primary.pod}, formed=True)
