@@ -72,7 +72,7 @@ test-unit:
 	$(PYTEST) -n 3 --dist loadfile -m 'not slow' tests/unit
 
 # The unit tests of what runs on a deployer's machine, which also have to pass on macOS.
-PORTABLE_TESTS := $(addprefix tests/unit/,cli components dataplane kube operations policies providers settings test_spawn.py) \
+PORTABLE_TESTS := $(addprefix tests/unit/,cli components dataplane kube operations policies providers settings test_interpreter.py test_spawn.py) \
   $(addprefix tests/unit/local/,test_context.py test_host_tools.py test_plugin.py)
 # In this order: three that run the containers' scripts, and those that need /proc, /dev/full and the address 127.0.0.2.
 LINUX_ONLY_TESTS := components/manifests/test_code.py components/test_memory_script.py components/test_sentinel_tls.py \

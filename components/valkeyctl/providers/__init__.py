@@ -7,7 +7,11 @@ provider, which is in a module of this folder, in a separate process. Start with
 No other package of `valkeyctl` imports Pulumi. Pulumi's state names each provider class, so none may move.
 """
 
-from valkeyctl.providers.resources.base import Connection
-from valkeyctl.providers.resources.objects import Namespace
+from valkeyctl.interpreter import require_supported_python
+
+require_supported_python()
+
+from valkeyctl.providers.resources.base import Connection  # noqa: E402 - needs the supported Python
+from valkeyctl.providers.resources.objects import Namespace  # noqa: E402
 
 __all__ = ["Connection", "Namespace"]
