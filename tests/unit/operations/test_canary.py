@@ -409,7 +409,8 @@ def test_new_volume_waits_but_a_repair_does_not(flaw: Any, *, waits: bool) -> No
 @pytest.mark.parametrize("step", [Replace((Member(0, 1),)), SWITCH_OVER])
 def test_new_code_holds_every_ready_pod_until_a_liveness_probe_would_have_failed(step: RolloutStep) -> None:
     shard = Shard()
-    assert preview(shard, with_new_code()) == ["wait until one Pod has been Ready for 135 s with the new code"]
+    expected = ["keep the other Pods until one has been Ready for 135 s with the new code"]
+    assert preview(shard, with_new_code()) == expected
     shard.declare(with_new_code())
     canary = shard.begin(min_ready_s=0)
     assert pending(shard, step, canary) == "", "the first Pod"

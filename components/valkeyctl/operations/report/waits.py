@@ -13,7 +13,7 @@ def describe_waits(desired: AssignmentInputs, plan: UpdatePlan, trials: Trials) 
     with_old_code = trials.manifests(filter(trials.changes_code, plan.replaced))
     code_wait_s = max(map(liveness_timeout_s, with_old_code), default=0)
     if code_wait_s and trials.countdown(CODE, desired.min_ready_s):
-        yield f"wait until one Pod has been Ready for {code_wait_s} s with the new code"
+        yield f"keep the other Pods until one has been Ready for {code_wait_s} s with the new code"
     has_second_pod = desired.replicas + plan.temporary_replicas.total > 0
     if not has_second_pod or desired.min_ready_s <= code_wait_s:
         return
