@@ -14,6 +14,7 @@ from valkeyctl.backup.storage import CHUNK_BYTES, PARTIAL_SUFFIX, Meter, Storage
 from valkeyctl.cli.destination import LocalBackups
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.portforward import open_tunnel
 from valkeyctl.kube.records.serialization import decode
@@ -151,7 +152,7 @@ def _copy(source: _Source, file: OfferedFile, target: Path, operation: Operation
     for leftover in target.parent.glob(f"{target.name}.{'[0-9a-f]' * _RANDOM_DIGITS}{PARTIAL_SUFFIX}"):
         leftover.unlink(missing_ok=True)
     partial = target.with_name(f"{target.name}.{secrets.token_hex(_RANDOM_DIGITS // 2)}{PARTIAL_SUFFIX}")
-    activity = f"downloading {file.name} ({file.size_bytes / 1e6:,.1f} MB)"
+    activity = f"downloading {file.name} ({format_bytes(file.size_bytes)})"
     operation.progress(activity)
     meter = Meter()
     try:
