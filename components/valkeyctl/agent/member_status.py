@@ -130,6 +130,11 @@ class LeaseSection(ServerInfo):
         receiving = self.link_status == "up" and self.link_idle_s <= PING_S
         return self.is_settled_replica and not receiving and self.outside_full_sync
 
+    def is_ahead_of(self, other: LeaseSection) -> bool:
+        """Return whether both servers are in the same replication stream, and this one has more of it."""
+        stream = self.fields.get("master_replid")
+        return stream is not None and stream == other.fields.get("master_replid") and self.offset > other.offset
+
 
 @dataclass(frozen=True)
 class MemberStatus:

@@ -296,16 +296,18 @@ def _choose(state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses, *, la
 
 
 def _last_primary(lease: PrimaryLease | None, peers: PeerStatuses, holder: Member) -> Member:
-    """Return the member whose AOF counts as the last primary's.
+    """Return the member whose data counts as the last primary's.
 
     That is normally the holder. But a new holder may have exited before its promotion, or before it could record the
     promotion in the Lease. `last_primary` then still names its predecessor. If both have only their AOFs, the one that
-    was modified later wins, because the holder's AOF is newer only if the holder has accepted writes.
+    was modified later wins, because the holder's AOF is newer only if the holder has accepted writes. The predecessor
+    also wins if it is ahead in the holder's replication stream, because a promotion would have started a new one.
     """
     recorded = lease.last_primary if lease is not None else None
     if recorded is None or recorded == holder or not {recorded, holder} <= set(peers):
         return holder
-    return recorded if peers[recorded].aof_written_at > peers[holder].aof_written_at > 0 else holder
+    has_newer_aof = peers[recorded].aof_written_at > peers[holder].aof_written_at > 0
+    return recorded if has_newer_aof or peers[recorded].is_ahead_of(peers[holder]) else holder
 
 
 def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> Action:

@@ -44,6 +44,25 @@ def test_holder_that_never_accepted_writes_is_not_last_primary() -> None:
         world.assert_writes_resume()
 
 
+def test_last_primary_with_an_rdb_wins_over_a_holder_that_was_never_promoted() -> None:
+    """An RDB omits the previous replication ID, so only the Lease shows that `TWO` has missed a change of primary."""
+    with simulated(3, persistent=True) as world:
+        world.cuts.add(frozenset((ONE, TWO)))
+        world.request_switchover(ONE)
+        world.run(10.0)
+        assert world.primary == ONE, world.logs()
+        world.servers[ZERO].stuck = True
+        world.run(1.0)
+        world.lose_node(ZERO)
+        world.lose_node(ONE)
+        written = set(world.acknowledged)
+        world.lease["spec"]["holderIdentity"] = f"t-{ZERO}/ended"
+        world.heal()
+        world.run(40.0)
+        assert world.primary == ONE, world.logs()
+        assert written <= set(world.servers[ONE].log)
+
+
 def test_fsynced_aof_wins_over_replicas_missing_last_writes() -> None:
     with closing(World(3, persistent=True)) as world:
         world.aof = world.fsync_always = True
