@@ -86,6 +86,7 @@ SAFETY_CHECKS = (
     Check(deleted_claims.warn_of_deleted_claims, CHECK),
     Check(volumes.refuse_stale_claims, CHECK),
     Check(volumes.refuse_unsafe_plans, CHECK),
+    Check(volumes.warn_of_unused_claims, CHECK, needs_servers=True),
     Check(temporary_replicas.check_obstacles, CHECK),
     Check(checks.check_source, CHECK, needs_servers=True),
     Check(checks.refuse_unsafe_changes, CHECK, needs_servers=True),

@@ -8,9 +8,10 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.ownership import owned
 from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.inputs import SENTINELS, SERVERS, Object, storage_inputs
-from tests.unit.providers.instance import NAMESPACE, OWNER, STATUS
+from tests.unit.providers.instance import NAMESPACE, OWNER, STATUS, props
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, OUTDATED_ANNOTATION, SHARD_LABEL
 from valkeyctl.operations.apply.preparation.objects import mark_outdated
+from valkeyctl.operations.check import chain
 from valkeyctl.operations.check.persistence.storage import warn_of_missing_classes
 from valkeyctl.operations.check.persistence.volumes import plan_volumes
 from valkeyctl.providers.preflight import PreflightProvider
@@ -281,3 +282,40 @@ def test_missing_class_of_new_volumes_causes_a_warning(
     for olds in ({}, inputs):
         warn_of_missing_classes(change(olds, inputs, engine))
     assert [warning in call.args[0] for call in engine.warn.mock_calls] == ([True] if warning else [])
+
+
+def retain_claim(fake: FakeApi, name: str = f"data-{SERVERS}-0", owner: str = OWNER, **annotations: str) -> None:
+    claim = owned(owner, spec=spec(1))
+    claim["metadata"]["annotations"] |= annotations
+    fake.put(f"{CLAIMS}/{name}", claim)
+
+
+def warnings_of_retained_claims(olds: Object, news: Object) -> list[str]:
+    engine = Mock()
+    chain.check(change(olds, news, engine))
+    return [call.args[0] for call in engine.warn.mock_calls if "retained" in call.args[0]]
+
+
+def test_new_instance_without_volumes_warns_of_its_retained_claims(fake: FakeApi) -> None:
+    retain_claim(fake)
+    retain_claim(fake, f"data-{SERVERS}-1")
+    in_memory = props(fake, storage=False)
+    (warning,) = warnings_of_retained_claims({}, in_memory)
+    assert f"without the data on the retained PVCs data-{SERVERS}-0, data-{SERVERS}-1" in warning
+    assert warnings_of_retained_claims({}, storage_inputs(fake, 1)) == [], "an instance with volumes uses them"
+    assert warnings_of_retained_claims(in_memory, in_memory) == [], "only the creation warns"
+    create_pods(fake)
+    assert warnings_of_retained_claims({}, in_memory) == [], "an adopted instance keeps its data"
+
+
+def test_claims_that_an_instance_could_not_use_cause_no_warning(fake: FakeApi) -> None:
+    retain_claim(fake, f"data-{SERVERS}-0", owner="other/project/stack")
+    retain_claim(fake, f"data-{SERVERS}-1", **{OUTDATED_ANNOTATION: "no volume"})
+    retain_claim(fake, f"data-{SENTINELS}-0")
+    retain_claim(fake, "data-orders-s0-0")
+    assert warnings_of_retained_claims({}, props(fake, storage=False)) == []
+
+
+def test_instance_without_volumes_needs_no_permission_for_claims(fake: FakeApi) -> None:
+    fake.fault = lambda _method, path: 403 if "/persistentvolumeclaims" in path else None
+    assert check_failures({}, props(fake, storage=False)) == ""

@@ -210,6 +210,24 @@ def refuse_stale_claims(change: Change) -> None:
         )
 
 
+def warn_of_unused_claims(change: Change) -> None:
+    """Warn if a new instance has no volumes although its PVCs were retained, unless RBAC hides them. Read-only."""
+    new = change.new
+    if not change.is_new or new.storage.size:
+        return
+    try:
+        claims, pods = _read_group(change, for_sentinels=False)
+    except ApiForbiddenError:
+        return
+    names = sorted(claim.name for claim in claims if not claim.outdated)
+    if names and not pods:
+        change.engine.warn(
+            f"persistence: {new.instance} has no volumes, so it starts without the data on the retained PVCs "
+            f"{join_names(names, 3)}, which stay as they are. To start from that data, set `persistence` to their "
+            "size and StorageClass before you create the instance."
+        )
+
+
 def _check_data_loss(plan: VolumePlan, new: PreflightInputs, engine: Engine) -> None:
     """Refuse to give up volumes without consent, and preview the loss if the members cannot pass their data on."""
     # Reverting an unfinished addition needs no consent, because the instance has not been persistent yet.
