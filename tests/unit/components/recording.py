@@ -59,7 +59,7 @@ class Registered:
 
 @dataclass(frozen=True)
 class Program:
-    """The resources that a program registered, in order, its outputs, and the warnings that it logged."""
+    """The resources that a program registered, sorted by label, its outputs, and the warnings that it logged."""
 
     resources: list[Registered]
     outputs: dict[str, Any]
@@ -74,8 +74,8 @@ class Program:
         return matches[0]
 
     def of(self, kind: str) -> list[Registered]:
-        """Return the resources of a kind by name, because independent ones register in any order."""
-        return sorted((resource for resource in self.resources if resource.kind == kind), key=lambda one: one.name)
+        """Return the resources of a kind by name."""
+        return [resource for resource in self.resources if resource.kind == kind]
 
     def template(self, workload: str = "sessions-s0") -> dict[str, Any]:
         """Return the Pod template of a StatefulSet."""
@@ -151,6 +151,8 @@ def record(
         asyncio.set_event_loop(asyncio.new_event_loop())
     # Omit the stack resource: it is registered only once per test process.
     resources = [_registered(request) for request in requests if request.type != "pulumi:pulumi:Stack"]
+    # Independent resources register from several threads, in any order.
+    resources.sort(key=lambda one: (one.label, one.type, one.parent))
     return Program(resources, outputs, [call.args[0] for call in warn.call_args_list])
 
 

@@ -235,7 +235,7 @@ def test_replacement_detector_finds_immutable_changes() -> None:
         return record(inside)
 
     found = list(replaced(run(None, "Parallel", "1"), run(None, "OrderedReady", "2")))
-    assert found == ["StatefulSet x: spec.podManagementPolicy", "ConfigMap x: data"]
+    assert found == ["ConfigMap x: data", "StatefulSet x: spec.podManagementPolicy"]
 
 
 def replaced(before: Program, after: Program) -> Iterator[str]:
