@@ -23,6 +23,7 @@ from typing import Any, Self
 
 import valkey
 
+from tests.agent.shard_ids import align_shard_ids
 from tests.dataplane.servers import BUS_PORT, PORT, binary, new_address
 from tests.support.passwords import SYSTEM_PASSWORDS, mount_secret
 from tests.support.process_logs import LOGS
@@ -183,6 +184,8 @@ class Pod:
         self._kubelet.start()
 
     def _run_container(self) -> None:
+        if self.line == "8.1":
+            align_shard_ids(self.folder / "data" / "nodes.conf")
         with LOGS.keep(self.folder / "server.log").open("ab") as log:
             self.container = subprocess.Popen(
                 [
