@@ -39,9 +39,10 @@ def test_preflight_lists_and_precedes_every_written_object(architecture: str, se
 
 @pytest.mark.parametrize("architecture", ARCHITECTURES)
 def test_resources_keep_their_place_in_the_state(architecture: str) -> None:
-    component, *children = stack = declare_once(architecture)
+    stack = declare_once(architecture)
+    component = stack[f"{architecture.title()} sessions"]
     assert component.type == f"valkey:index:{architecture.title()}"
-    for child in children:
+    for child in (one for one in stack if one is not component):
         assert child.parent == ("Sentinel sessions" if "-sentinel" in child.name else component.label), child.label
     shared = {"Preflight sessions", "PrerequisiteGuard sessions", "PodCode sessions-agent", assignment(architecture)}
     shared |= {"Password sessions-auth", "SystemPasswords sessions-system"}
