@@ -1,5 +1,6 @@
 """Actions and checks that several journeys share. They work on every topology."""
 
+import re
 import signal
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -10,6 +11,7 @@ from tests.e2e.harness.deployment import Deployment, Instance
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks, passwords, secret_of
 from tests.e2e.harness.program import Result, Stack
+from tests.e2e.harness.replication import ReplicationGroup
 from tests.e2e.harness.scraping import AGENT_PORT, EXPORTER_PORT, Scraper
 from tests.e2e.harness.stages import assert_ran_as_previewed
 from valkeyctl.dataplane.auth.acl import password_hash
@@ -24,6 +26,8 @@ OWN_AGENT_USER = [{"name": "agent", "securityContext": {"runAsUser": 2002, "runA
 MISSING_IMAGE = "valkey/valkey:8.1.987"
 #: Contains characters that break careless quoting in a shell or in valkey.conf.
 NEW_PASSWORD = "another-Pässwört $(id) \\x"  # noqa: S105 - test data
+#: The fields of an `ACL LOG` entry for a failed login of a replica.
+REFUSED_REPLICA = re.compile(r"reason\nauth\ncontext\n.+\nobject\n.+\nusername\n_replication\n")
 ADMINISTRATIVE_COMMANDS = (
     "CONFIG GET primaryauth",
     "ACL SETUSER extra on nopass ~* &* +@all",
@@ -207,13 +211,16 @@ def assert_application_is_unprivileged(deployment: Deployment[Any]) -> None:
             assert "permissions" in reply_to_application(instance, password, *command.split()), command
 
 
-def assert_system_users_were_never_denied(deployment: Deployment[Any]) -> None:
+def assert_system_users_were_never_denied(deployment: Deployment[Any], *, after_restarts: bool = False) -> None:
     """Assert that no server or Sentinel has an `ACL LOG` entry for a system user: no failed AUTH and no NOPERM.
 
-    The log is lost with the process, so call this before each step that replaces Pods.
+    The log is lost with the process, so call this before each step that replaces Pods. `after_restarts` allows failed
+    logins of `_replication` in a replication group, whose members disable that user for a moment at a start (ADR 12).
     """
     namespace, kube = deployment.stack.namespace, deployment.instances[0].kube
     logs = on_every_server(deployment, "ACL LOG 128")
+    if after_restarts and isinstance(deployment.instances[0], ReplicationGroup):
+        logs = {pod: REFUSED_REPLICA.sub("", log) for pod, log in logs.items()}
     for pod in kube.items("pods", namespace, "app.kubernetes.io/name=valkey-sentinel"):
         name = pod["metadata"]["name"]
         logs[name] = probe.command(kube, namespace, name, "ACL LOG 128", direct.SENTINEL)
@@ -324,7 +331,7 @@ def deploy_missing_image(deployment: Deployment[Any], kube: Kube) -> None:
 def upgrade(deployment: Deployment[Any], stages: tuple[str, ...] = ("replace Pods",)) -> Result:
     """Upgrade from 8.1 to 9.1, which replaces every Pod in the given `stages`. Return the result of `up`."""
     assert minor_versions(deployment) == {"8.1"}
-    assert_system_users_were_never_denied(deployment)
+    assert_system_users_were_never_denied(deployment, after_restarts=True)
     before = deployment.pod_uids()
     deployment.change(version="9.1")
     preview = deployment.stack.run("preview")
@@ -352,7 +359,7 @@ def pause_and_resume(deployment: Deployment[Any], kube: Kube) -> None:
     """Pause under a writer and resume. No Pod may be left in between, and no other object may be replaced."""
     stack, kinds = deployment.stack, ("persistentvolumeclaims", "statefulsets", "services", "secrets")
     before = object_uids(kube, stack.namespace, *kinds)
-    assert_system_users_were_never_denied(deployment)
+    assert_system_users_were_never_denied(deployment, after_restarts=True)
     with deployment.writing(max_gap_ms=None):
         deployment.apply(paused=True)
     pods = kube.items("pods", stack.namespace, "app.kubernetes.io/managed-by=pulumi")

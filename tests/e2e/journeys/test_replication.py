@@ -177,7 +177,7 @@ def test_scale_in_removes_the_pod_of_the_primary(deployment: GroupPair) -> None:
 
 
 def test_all_pods_are_deleted(deployment: GroupPair, kube: Kube) -> None:
-    steps.assert_system_users_were_never_denied(deployment)
+    steps.assert_system_users_were_never_denied(deployment, after_restarts=True)
     pods = [pod for state in deployment.ready().values() for pod in (*state.servers, *state.sentinels)]
     with deployment.writing(max_gap_ms=None, must_recover=True):
         steps.delete_pods(kube, deployment.stack.namespace, pods)
@@ -198,7 +198,7 @@ def test_destroy_retains_the_data(deployment: GroupPair, kube: Kube) -> None:
 
 
 def test_acl_log_has_no_entry_for_a_system_user(deployment: GroupPair) -> None:
-    steps.assert_system_users_were_never_denied(deployment)
+    steps.assert_system_users_were_never_denied(deployment, after_restarts=True)
 
 
 def test_full_cache_survives_a_full_sync_under_load(sandbox: Sandbox) -> None:
