@@ -7,6 +7,8 @@ A node that has just joined can save a wrong shard ID for a replica. If it is ki
 import re
 from pathlib import Path
 
+from valkeyctl.agent.files import replace_file
+
 SHARD_ID = re.compile(r"shard-id=\w+")
 
 
@@ -22,6 +24,4 @@ def align_shard_ids(node_table: Path) -> None:
         if primary_id in shard_ids:
             aligned = aligned.replace(address, SHARD_ID.sub(shard_ids[primary_id], address))
     if aligned != saved:
-        temporary = node_table.with_suffix(".aligned")
-        temporary.write_text(aligned)
-        temporary.replace(node_table)  # The agent may be reading it.
+        replace_file(node_table, aligned.encode())  # The agent may be reading it.
