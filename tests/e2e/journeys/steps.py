@@ -215,7 +215,7 @@ def assert_system_users_were_never_denied(deployment: Deployment[Any], *, after_
     """Assert that no server or Sentinel has an `ACL LOG` entry for a system user: no failed AUTH and no NOPERM.
 
     The log is lost with the process, so call this before each step that replaces Pods. `after_restarts` allows failed
-    logins of `_replication` in a replication group, whose members disable that user for a moment at a start (ADR 12).
+    logins of `_replication` in a replication group, whose members disable that user until they have the data (ADR 12).
     """
     namespace, kube = deployment.stack.namespace, deployment.instances[0].kube
     logs = on_every_server(deployment, "ACL LOG 128")
