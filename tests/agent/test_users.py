@@ -5,6 +5,7 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -53,8 +54,18 @@ def write_users(env: SyncEnv, *users: UserSpec) -> None:
 
 
 def connect(pod: SyncPod, user: str, password: str) -> valkey.Valkey:
+    """Log in, and try once more if the server closes the connection instead of answering.
+
+    That happens to a login in the moment at which the agent removes its user, or disables it or `default`.
+    """
     options: dict[str, Any] = {"lib_name": None, "lib_version": None, "single_connection_client": True}
-    return valkey.Valkey(pod.address, PORT, username=user, password=password, decode_responses=True, **options)
+    log_in = partial(valkey.Valkey, pod.address, PORT, username=user, password=password, decode_responses=True)
+    try:
+        return log_in(**options)
+    except valkey.AuthenticationError:  # A subclass of ConnectionError, but an answer.
+        raise
+    except valkey.ConnectionError:
+        return log_in(**options)
 
 
 def accepts(pod: SyncPod, user: str, password: str) -> bool:
