@@ -225,11 +225,11 @@ class GroupPods(Pods):
         for member in members:
             self.start_pod(member, empty=member in empty)
 
-    def up(self, *, deadline_s: float = 60) -> ReplicationView:
+    def up(self, *, deadline_s: float = 60, allow_data_loss: bool = False) -> ReplicationView:
         """Simulate `pulumi up`: take the lock, reconcile, and publish the status and the EndpointSlices."""
         with hold(self.api, NAMESPACE, INSTANCE, owner=OWNER, purpose="up of test") as lease:
             write_desired_state(self.api, NAMESPACE, self.desired)
-            spec = self.data_spec
+            spec = replace(self.data_spec, accept_data_loss=allow_data_loss)
             view = reconcile_replication(
                 spec, self.directory, self.dialer, deadline_s=deadline_s, operation=ProgressLog(lease.check)
             )

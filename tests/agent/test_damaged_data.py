@@ -2,18 +2,21 @@
 
 import time
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD, GroupPods
-from tests.agent.persistent_cluster import AOF, PRIMARY, REPLICA, SPEC, aof_rewrite_done
+from tests.agent.persistent_cluster import AOF, PRIMARY, REPLICA, SPEC, aof_rewrite_done, mount_spec
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
+from tests.dataplane import cluster_helpers
 from tests.support.core import each_version
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import record_data_loss_consent
+from valkeyctl.kube.records.status import read_status
 
 RDB = {"save": "3600 1"}
 
@@ -109,8 +112,51 @@ def test_damaged_rdb_of_the_only_copy_can_only_be_discarded(version: str) -> Non
         assert "restore a backup" in pod.repair("truncate").stderr
         assert not set_aside(pod)
         assert pod.repair("discard").returncode == 0
-        eventually(lambda: pods.execute(FIRST, "DBSIZE") == 0, pods)
         assert set_aside(pod) == [damaged]
+        eventually(lambda: "all data is lost" in str(read_status(pods.api, NAMESPACE, INSTANCE)), pods)
+        assert pods.primaries() == []
+        pods.up(allow_data_loss=True)
+        assert pods.primaries() == [FIRST]
+        assert pods.execute(FIRST, "DBSIZE") == 0
+
+
+def test_discard_on_the_primary_of_a_group_keeps_the_data_of_absent_replicas(version: str) -> None:
+    with formed_group(version, SENTINEL, replicas=2, **AOF) as (pods, keys):
+        eventually(lambda: all(aof_rewrite_done(pods, member) for member in pods.pods), pods)
+        for member in (SECOND, THIRD):
+            pods.kill_pod(member)
+        stop_and_damage(pods, FIRST)
+        pods.start_pod(FIRST)
+        eventually(lambda: is_held_for_repair(pods.pods[FIRST]), pods, 150)
+        assert pods.pods[FIRST].repair("discard").returncode == 0
+        eventually(lambda: not is_held_for_repair(pods.pods[FIRST]), pods)
+        for member in (SECOND, THIRD):
+            pods.start_pod(member)
+        eventually(pods.settled, pods, 120)
+        assert all(pods.has_keys(member, keys) for member in pods.pods), pods.logs()
+
+
+def test_discard_on_the_primary_of_a_shard_keeps_the_data_of_its_absent_replica(
+    version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mount_spec(tmp_path, monkeypatch)
+    with Pods(replace(SPEC, formed=False), version, AOF) as pods:
+        cluster.form(pods)
+        keys = cluster.fill(pods, 0)
+        eventually(lambda: aof_rewrite_done(pods, REPLICA), pods)
+        for member in (REPLICA, PRIMARY):
+            pods.pods[member].stop()
+        pod = pods.pods[PRIMARY]
+        append_zeros(pod)
+        pod.start()
+        eventually(lambda: is_held_for_repair(pod), pods)
+        assert pod.repair("discard").returncode == 0
+        eventually(pod.is_listening, pods)
+        pods.pods[REPLICA].start()
+        cluster_helpers.run(pods, SPEC, deadline_s=60)
+        eventually(lambda: cluster.ready(pods), pods)
+        assert cluster.is_primary(pods, REPLICA), pods.logs()
+        assert cluster.has_keys(pods, REPLICA, keys)
 
 
 def is_held_for_repair(pod: Pod) -> bool:

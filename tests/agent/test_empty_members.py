@@ -14,12 +14,12 @@ from tests.agent import cluster, persistent_cluster
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, group_pods
 from tests.agent.group_sentinels import sentinel_group
 from tests.agent.persistent_cluster import AOF
-from tests.agent.pods import NAMESPACE, PASSWORD, Pod, Pods, eventually
+from tests.agent.pods import NAMESPACE, PASSWORD, Pods, eventually
 from tests.agent.topologies import LEASE, SENTINEL, formed_group
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import PORT
 from tests.support.core import core_on_newest
-from tests.support.desired_states import cluster_state, group_state
+from tests.support.desired_states import group_state
 from tests.support.operation import ProgressLog
 from tests.support.passwords import SYSTEM_PASSWORDS
 from tests.unit.agent.fakes import fake_local
@@ -39,7 +39,6 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.kube.records.desired_state import render_desired_state
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.steps.primary.sentinel import SentinelStrategy
 from valkeyctl.operations.steps.primary.switchover import spec_with_fresh_primary
@@ -204,12 +203,8 @@ def cluster_with_only_an_empty_primary(
     version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Generator[tuple[Pods, dict[str, str]]]:
     """Yield a cluster in which a primary is back with only its `nodes.conf`, and the keys of its absent replica."""
-    spec = persistent_cluster.SPEC
-    declared = tmp_path / "declared.json"
-    declared.write_text(render_desired_state(cluster_state(OWNER, spec)))
-    original = Pod.environment.fget
-    monkeypatch.setattr(Pod, "environment", property(lambda pod: original(pod) | {"VALKEY_DECLARED": str(declared)}))
-    with Pods(replace(spec, formed=False), version, AOF) as pods:
+    persistent_cluster.mount_spec(tmp_path, monkeypatch)
+    with Pods(replace(persistent_cluster.SPEC, formed=False), version, AOF) as pods:
         cluster.form(pods)
         keys = cluster.fill(pods, 0)
         eventually(lambda: persistent_cluster.aof_rewrite_done(pods, SECOND), pods)

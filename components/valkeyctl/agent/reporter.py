@@ -95,6 +95,11 @@ class StatusReporter(ABC):
         """Mark this replica as out of sync, because its primary kept running without it."""
         self._synced = False
 
+    def clear_disk_cache(self) -> None:
+        """Make the next status read the data directory again."""
+        with self._lock:
+            self._disk_cache = None
+
     def current(self) -> MemberStatus:
         """Return the status of the latest poll. Raises OSError or NodeTableError if the disk is unreadable."""
         return self._status_from(self._monitor.state)

@@ -158,6 +158,9 @@ class FakeReporter:
             else MemberStatus(ONE, data=DataState(DataKind.UNKNOWN))
         )
 
+    def clear_disk_cache(self) -> None:
+        """Do nothing, because `status` is not cached."""
+
     def mark_out_of_sync(self) -> None:
         self.out_of_sync_calls += 1
 

@@ -1,6 +1,7 @@
 """Tests of the startup gate in a cluster: when a server may start, and what peers are sent meanwhile."""
 
 import io
+import shutil
 import time
 from collections.abc import Mapping
 from dataclasses import replace
@@ -434,6 +435,33 @@ def test_only_copy_of_data_is_held_for_a_repair_and_never_set_aside(
         eventually(lambda: harness.permit == "held")
     assert not retry.exists(), "a repair permits one start"
     assert not (harness.environment.run / SET_ASIDE).exists()
+
+
+@pytest.mark.parametrize("moment", ["between decisions", "during a decision"])
+def test_start_after_a_repair_is_decided_on_the_repaired_files(tmp_path: Path, moment: str) -> None:
+    """The local status is cached, and the files may be discarded while the peers are queried."""
+    harness = Harness(tmp_path, primary_status(data=DataState(DataKind.COMPLETE_AOF, written_at=2.0)))
+    aof, damaged = harness.environment.data / AOF_DIRECTORY, harness.reporter.status
+
+    def read_disk() -> None:
+        harness.reporter.status = damaged if aof.exists() else primary_status(data=DataState())
+
+    def discard() -> dict[Member, MemberStatus]:
+        shutil.rmtree(aof, ignore_errors=True)
+        return {}
+
+    with harness.running():
+        fail_starts(harness, MAX_FAILED_STARTS)
+    harness.policy.on_request()
+    harness.reporter.clear_disk_cache = read_disk
+    if moment == "between decisions":
+        discard()
+    else:
+        harness.peers.statuses = discard
+        assert harness.policy.decide(waited_s=300.0).prepare is None
+    decision = harness.policy.decide(waited_s=300.0)
+    assert decision.prepare is None
+    assert "no status yet from s0-1" in decision.message, "an empty member waits longer for its replica"
 
 
 def test_unreadable_disk_holds_the_start_only_until_a_timeout(tmp_path: Path) -> None:

@@ -46,12 +46,13 @@ class ClusterStartPolicy(StartPolicy):
 
     def decide(self, waited_s: float) -> StartDecision:
         """Query the peers and apply the startup rules."""
+        repair_reason = self._check_repair(waited_s)
         verdict = self._evaluate(waited_s)
         if isinstance(verdict, DelayStart):
             return StartDecision(str(verdict))
         keeps_files = not verdict.as_new_node and not verdict.without_data
-        if keeps_files and (reason := self._failed_starts.hold_reason(waited_s)):
-            return StartDecision(reason, warning=True)
+        if keeps_files and repair_reason:
+            return StartDecision(repair_reason, warning=True)
         return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning, STATUS_MAX_AGE_S)
 
     def on_request(self) -> None:

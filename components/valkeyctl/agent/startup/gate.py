@@ -78,6 +78,16 @@ class StartPolicy(ABC):
     def on_exit(self) -> None:
         """Handle the server's exit."""
 
+    def _check_repair(self, waited_s: float) -> str:
+        """Return why the start is held for a repair, or "". Call it before the local status is read.
+
+        A repair changes the files, so a status from before its end could let an emptied member start as the primary.
+        """
+        reason = self._failed_starts.hold_reason(waited_s)
+        if not reason:
+            self._status.clear_disk_cache()
+        return reason
+
 
 class StartupGate:
     """The handler of start requests. Call `on_poll` with every poll, and `run` in its own thread."""

@@ -35,6 +35,7 @@ class ReplicationStartPolicy(StartPolicy):
 
         The decision has no maximum age, because a query to an unreachable Sentinel alone takes a second.
         """
+        repair_reason = self._check_repair(waited_s)
         statuses = self._group.peer_statuses()
         with_cached = self._recent.with_cached(statuses)
         verdict = self._evaluate(statuses, waited_s)
@@ -50,8 +51,8 @@ class ReplicationStartPolicy(StartPolicy):
             if len(statuses) < len(self._desired.others) and waited_s < PEER_DISCOVERY_S:
                 reason = f"{self._failed_starts.description}, and some peers have not responded yet"
                 return StartDecision(str(DelayStart(reason, PEER_DISCOVERY_S)))
-        if reason := self._failed_starts.hold_reason(waited_s):
-            return StartDecision(reason, warning=True)
+        if repair_reason:
+            return StartDecision(repair_reason, warning=True)
         return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning)
 
     def on_exit(self) -> None:
