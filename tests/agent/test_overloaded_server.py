@@ -19,6 +19,7 @@ from tests.dataplane.servers import PORT
 from valkeyctl.agent.files import LIVE
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.monitor import IDLE_POLL_S
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.observe import observe
@@ -27,6 +28,8 @@ from valkeyctl.kube.labels import config_name
 
 WRITE_FOREVER = "redis.call('set', KEYS[1], 'partial') while true do end"
 READ_FOREVER = "while true do end"
+#: The startup gate holds the old primary for `stuck_s` if its successor blocks before a Sentinel sees the promotion.
+HELD_START_TIMEOUT_S = 2 * DEFAULT_TIMEOUTS.stuck_s
 
 
 def run_script(pod: Pod, script: str, key: str) -> None:
@@ -121,7 +124,7 @@ def test_command_that_blocks_every_member_does_not_get_the_last_copy_restarted(v
         new.freeze_server()
         eventually(lambda: passes_liveness_probe(new), pods)
         old.kill_server()
-        eventually(old.is_listening, pods)
+        eventually(old.is_listening, pods, HELD_START_TIMEOUT_S)
         assert passes_liveness_probe(new)
         new.thaw_server()
         eventually(lambda: not passes_liveness_probe(new), pods)
