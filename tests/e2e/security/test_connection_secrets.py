@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.harness import direct, rbac, replication
-from tests.e2e.harness.certificates import SECRET, TlsSecret
+from tests.e2e.harness.certificates import RENEWAL_TIMEOUT_S, SECRET, TlsSecret
 from tests.e2e.harness.client import PYTHON
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.leaks import encodings, secret_of
@@ -21,6 +21,7 @@ from valkeyctl.dataplane.model import DNS_CACHE_S
 FOLLOW_TIMEOUT_S = 90
 UNRESOLVED = "Name or service not known"
 RBAC = "rbac.authorization.k8s.io"
+SENTINELS = "app.kubernetes.io/name=valkey-sentinel"
 BY_HAND = "p@ss/wörd: %41#?"
 COPIED = ("orders-connection", "orders-connection-checkout", "sessions-connection")
 
@@ -113,24 +114,35 @@ def deploy(sandbox: Sandbox, shop: Shop, folder: Path) -> Stack:
     return stack
 
 
-def edit_sources(shop: Shop, folder: Path) -> None:
-    """Change every source without `pulumi up`."""
+def extend_ca_bundle(shop: Shop, folder: Path) -> None:
+    """Add a CA without `pulumi up`, and wait for the Sentinels' restarts, at which they also read their passwords."""
+    bundle = shop.secret("orders-connection")["ca.crt"] + Authority(folder).secret("x")["ca.crt"]
+    shop.kube.patch("secrets", shop.home, SECRET, {"stringData": {"ca.crt": bundle}})
+    shop.await_value("orders-connection", "ca.crt", bundle)
+
+    def has_restarted(pod: Object) -> bool:
+        log = shop.kube.kubectl(shop.home, "logs", pod["metadata"]["name"], "-c", "sentinel")
+        return "+monitor" in log.partition("the certificate was renewed")[2]
+
+    pods = shop.kube.items("pods", shop.home, SENTINELS)
+    eventually("the Sentinels restart", lambda: all(map(has_restarted, pods)), timeout_s=RENEWAL_TIMEOUT_S, pause_s=2)
+
+
+def edit_passwords(shop: Shop) -> None:
+    """Change every password without `pulumi up`."""
     kube, before = shop.kube, shop.secret("orders-connection")
-    bundle = before["ca.crt"] + Authority(folder).secret("x")["ca.crt"]
     for name, values in {
         "orders-sentinel": {"password": "edited-for-sentinels"},
         "orders-auth": {"password": BY_HAND},
         "sessions-auth": {"password": BY_HAND},
         "logins": {"current": BY_HAND, "previous": "first-login"},
-        SECRET: {"ca.crt": bundle},
     }.items():
         kube.patch("secrets", shop.home, name, {"stringData": values})
     for name in COPIED:
         shop.await_value(name, "password", BY_HAND)
         shop.assert_usable(name)
-    shop.await_value("orders-connection", "ca.crt", bundle)
     assert shop.secret("orders-connection")["sentinel.password"] == before["sentinel.password"], "not accepted yet"
-    for pod in kube.items("pods", shop.home, "app.kubernetes.io/name=valkey-sentinel"):
+    for pod in kube.items("pods", shop.home, SENTINELS):
         with direct.connect(pod, direct.SENTINEL) as sentinel:
             sentinel.execute("ACL", "SETUSER", "default", ">edited-for-sentinels")
     shop.await_value("orders-connection", "sentinel.password", "edited-for-sentinels")
@@ -156,7 +168,8 @@ def test_secrets_follow_every_change(sandbox: Sandbox, shop: Shop, kube: Kube, t
     assert secret_of(kube, shop.home, names["batch"], "username") == "batch"
     first = shop.secret(names["default"])
 
-    edit_sources(shop, tmp_path / "next")
+    extend_ca_bundle(shop, tmp_path / "next")
+    edit_passwords(shop)
     assert_agent_is_limited(shop)
     stack.run("preview", "--expect-no-changes")
 
