@@ -1,3 +1,3 @@
 """The version of this project. Code that runs in Pods must not import it, or every patch release would replace them."""
 
-VERSION = "0.9.0"
+VERSION = "0.10.0"

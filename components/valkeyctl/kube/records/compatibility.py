@@ -4,13 +4,11 @@ Formats have no numbers of their own. A document names a release under the key `
 counts, because a patch release changes no format. A document without the key predates the first release.
 """
 
-from __future__ import annotations
-
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 
 #: The minor version of this code. A test compares it with `valkeyctl.version`, which Pods do not have.
-RELEASE = "0.9"
+RELEASE = "0.10"
 #: The oldest minor version whose agents work together with those of `RELEASE`. It does not advance with a release.
 UPGRADES_FROM = "0.7"
 RELEASE_KEY = "release"
