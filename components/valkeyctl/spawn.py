@@ -8,8 +8,6 @@ does the rest before it becomes the program.
 The policy pack imports nothing from `valkeyctl`, so each of the two has a copy of this file.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -15,6 +15,7 @@ import pulumi
 from pydantic import BaseModel, ValidationInfo, ValidatorFunctionWrapHandler, field_validator
 from pydantic.fields import FieldInfo
 
+#: For `Plain`, which is no `type` statement because pydantic would then not list its metadata in the field.
 T = TypeVar("T")
 
 #: More levels than any valid spec has. Validation rejects a deeper value, whose search could exhaust the stack.

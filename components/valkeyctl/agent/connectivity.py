@@ -3,8 +3,6 @@
 The test opens TCP connections and resolves one name. It sends no data, so its route needs no authentication.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The report that acknowledged writes were lost, for every part of the agent that finds such a loss (ADR 8)."""
 
-from __future__ import annotations
-
 import threading
 
 from valkeyctl.agent.local_member import LocalMember, PodEvents

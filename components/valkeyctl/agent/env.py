@@ -1,7 +1,5 @@
 """The agent's identity, paths, ports and time limits, from the environment variables in the Pod template."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

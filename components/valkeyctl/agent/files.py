@@ -1,7 +1,5 @@
 """Consistent reads of mounted files, and the files that record the server's current passwords and directives."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -262,7 +260,7 @@ def _set_marker(path: Path, *, exists: bool) -> None:
 def _read_size(path: Path) -> int | None:
     try:
         return int(read_shared(path)) or None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

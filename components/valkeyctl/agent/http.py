@@ -1,7 +1,5 @@
 """The agent's HTTP client and server, for probes, the peer API and `pulumi up`. No request changes the data."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import socket
@@ -15,7 +13,7 @@ from email.message import Message
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.threads import Worker
@@ -24,8 +22,6 @@ MAX_MESSAGE_BYTES = 1 << 20
 """The limit for a message including its headers. The status of a member of the largest cluster has about 30 KiB."""
 MAX_HEADER_BYTES = 16 << 10
 """The limit for the start line and the headers together. Parsing them takes many times their size in memory."""
-
-Key = TypeVar("Key")
 
 
 @dataclass(frozen=True)
@@ -110,7 +106,7 @@ def _lower_case_headers(headers: Message) -> dict[str, str]:
     return {name.lower(): value.strip() for name, value in headers.items()}
 
 
-def send_all(requests: Mapping[Key, tuple[tuple[str, int], Request]], timeout_s: float) -> dict[Key, Response]:
+def send_all[Key](requests: Mapping[Key, tuple[tuple[str, int], Request]], timeout_s: float) -> dict[Key, Response]:
     """Send each request to its (IP address, port) concurrently, once, and return the responses by the same keys.
 
     Returns within `timeout_s` seconds. A request that fails or is not answered in full by then has no entry.
@@ -136,7 +132,7 @@ def _send(address: tuple[str, int], request: Request, deadline: float) -> Respon
                 if response.length is None or response.length > MAX_MESSAGE_BYTES:
                     return None
                 return Response(response.status, response.read(), _lower_case_headers(response.headers))
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return None
 
 

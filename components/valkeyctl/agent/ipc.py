@@ -7,8 +7,6 @@ files are replaced atomically, so either side can restart at any time and resume
 The server container can write to the directory, so the agent never writes through a link that it finds there.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import stat

@@ -1,7 +1,5 @@
 """The local member: its server's monitor and files, the connections that the agent's parts use, and its Events."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time
@@ -63,7 +61,7 @@ class ReservedConnection:
         try:
             return self._connect()
         # A full server writes an error and closes the connection, so the reset may arrive first.
-        except (PermissionError, ConnectionResetError):
+        except PermissionError, ConnectionResetError:
             if not self._lock.acquire(timeout=BORROW_TIMEOUT_S):
                 raise
             if self._link is None or self._link.is_closed():
@@ -164,7 +162,7 @@ class Failsafe:
             granted_at = float(self._file.read_text())
         except FileNotFoundError:
             return float("-inf")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return now
         # A future time was written before a reboot. Its age is unknown, so treat it as new.
         return granted_at if granted_at <= now else now

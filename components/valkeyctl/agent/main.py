@@ -3,8 +3,6 @@
 Each part runs in its own thread. The process exits on SIGTERM or when a thread fails.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """`MemberStatus`: the role, epoch and replication offset that an agent reports to its peers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields

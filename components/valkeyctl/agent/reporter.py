@@ -1,7 +1,5 @@
 """Construction of the local `MemberStatus` of each topology, from the running server or from its data directory."""
 
-from __future__ import annotations
-
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -121,7 +119,7 @@ class StatusReporter(ABC):
         """Return the status, or a placeholder if it cannot be built. Used in requests to peers."""
         try:
             return self.current()
-        except (OSError, ValueError, KeyError, IndexError):  # A disk error or a malformed reply.
+        except OSError, ValueError, KeyError, IndexError:  # A disk error or a malformed reply.
             return MemberStatus(self.endpoint.member, ProcessState.LOADING, data=self._UNREADABLE_DATA)
 
     def _status_from(self, state: ServerState) -> MemberStatus:

@@ -1,7 +1,5 @@
 """Supervised threads and shutdown signals. A failed thread ends the process; a hung one fails the liveness probe."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """The time limits of the startup and takeover rules, and the decision to wait for one (ADR 12)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from valkeyctl.agent.member_status import MemberStatus, ProcessState

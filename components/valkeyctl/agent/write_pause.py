@@ -95,7 +95,7 @@ class WritePause:
                 # failover. On a new connection, it sends PING first.
                 link.execute(("CLIENT", "KILL", "USER", SENTINEL, "TYPE", "normal"))
                 self._sentinels_reset_at = time.monotonic()
-        except (OSError, MalformedReplyError, ConfigSetError):
+        except OSError, MalformedReplyError, ConfigSetError:
             self._connection.close()
 
     def end(self) -> None:
@@ -113,7 +113,7 @@ class WritePause:
                 replies = link.execute(("MULTI",), query, *shorten, ("EXEC",))[-1]
                 if isinstance(replies, list) and (other_ms := _remaining_ms(replies[0])) > THROTTLE_PAUSE_MS:
                     link.execute(("CLIENT", "PAUSE", other_ms, "WRITE"))
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             self._connection.close()
 
 

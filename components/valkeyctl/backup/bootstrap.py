@@ -3,8 +3,6 @@
 See `valkeyctl.operations.steps.bootstrap.lifecycle` for the states of the record.
 """
 
-from __future__ import annotations
-
 from argparse import ArgumentParser, Namespace
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -5,8 +5,6 @@ commands of a key than the servers need to run them. This connection therefore u
 that are already encoded.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The size of the data to restore, and whether it fits into an instance. Pure, so that previews can use it."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The errors for a file that is not exactly one whole RDB dump. Each names what the file is instead. Pure."""
 
-from __future__ import annotations
-
 from valkeyctl.agent.server.rdb import parse_rdb_header, rdb_version
 from valkeyctl.backup.report import PermanentError
 

@@ -1,7 +1,5 @@
 """The environment of a Job's Pod: its instance, storage and credentials, from the variables in the Pod template."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field

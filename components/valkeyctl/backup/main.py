@@ -1,7 +1,5 @@
 """The command line of the Jobs: the subcommands, and the conversion of their outcome to a record and an exit code."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

@@ -14,8 +14,6 @@ Every manifest ever written must stay readable, so a new field needs a default (
 The functions that take a `Storage` raise StorageError.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

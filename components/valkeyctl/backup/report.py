@@ -7,8 +7,6 @@
 A result or an error is the last record. It is also the container's termination message, which outlives the log.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time
@@ -72,7 +70,7 @@ def parse_record(line: str | bytes) -> Record | None:
         what, where, cause, remedy = (str(fields.get(name, "")) for name in _ERROR_FIELDS)
         error = ValkeyctlError(what, where=where, cause=cause, remedy=remedy)
         return Record(kind, str(fields.get("message", "")), dict(fields.get("result") or {}), error)
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

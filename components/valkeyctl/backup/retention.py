@@ -3,8 +3,6 @@
 Only directories and files with the names that a backup creates are deleted, so the storage can hold other data.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ It runs the instance's image and modules, so it decodes exactly the values that 
 on a Unix socket, in a directory that it shares with the Job's container.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager

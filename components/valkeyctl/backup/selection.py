@@ -3,8 +3,6 @@
 Where `latest` could return older data than expected, or the data of another instance, it raises an error instead.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress

@@ -5,8 +5,6 @@ The Job listens only on its Pod's loopback address. A client opens one connectio
 only the hash of the token, so the permission to forward ports is not enough to read the data.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 import socket

@@ -1,7 +1,5 @@
 """The choice of the server that supplies each shard's snapshot, and the checks that no slot moves (ADR 26)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

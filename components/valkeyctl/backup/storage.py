@@ -4,8 +4,6 @@ Files are streamed in both directions, so memory use does not depend on their si
 location, with `/` as the separator.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -524,5 +522,5 @@ def _last_message(log: IO[bytes]) -> str:
     line = log.read().decode(errors="replace").strip().rpartition("\n")[2]
     try:
         return " ".join(json.loads(line)["msg"].split())
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return line

@@ -1,7 +1,5 @@
 """The verification of a backup, whose files must have their checksums and key counts and load, and of a destination."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import AbstractContextManager
 from functools import partial

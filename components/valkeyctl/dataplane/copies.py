@@ -4,8 +4,6 @@ Readiness, and with it the PodDisruptionBudget, the preStop hook, the rollout an
 They differ only in where they observe a `Copy`, and in how much time they have (ADR 20).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

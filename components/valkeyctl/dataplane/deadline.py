@@ -5,8 +5,6 @@ data transfer may start over twice. So an operation that only repeats itself, su
 cannot keep extending the deadline.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Hashable, Iterable

@@ -1,7 +1,5 @@
 """Errors of the data plane."""
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 

@@ -3,8 +3,6 @@
 Format: https://valkey.io/commands/info/.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

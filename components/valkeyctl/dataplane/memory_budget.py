@@ -6,8 +6,6 @@ Valkey counts client buffers and the replication backlog toward `maxmemory`, but
 copy-on-write, so the default leaves room for an ordinary fork. The agent's memory guard is the last resort.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Members, endpoints and the spec of a cluster, and how messages name them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The caller of long-running work, such as a reconcile, a Job or a wait for a Lease."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.reconcile.steps import CompletedStep

@@ -9,16 +9,12 @@ Callers decide which members are eligible; this module decides which of them is 
 The ranking is deterministic, so agents that have the same information choose the same candidate without coordination.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from enum import IntEnum, StrEnum
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol
 
 from valkeyctl.dataplane.model import Member
-
-_Node = TypeVar("_Node")
 
 IN_FLIGHT_BYTES = 1 << 16
 """The granularity of replication lag in a switchover. Servers are not all queried at the same instant, so smaller
@@ -78,22 +74,22 @@ def _lowest_ordinal(candidate: Candidate) -> int:
     return -candidate.member.ordinal if candidate.member else 0
 
 
-def best_first(nodes: Iterable[_Node], describe: Callable[[_Node], Candidate]) -> list[_Node]:
+def best_first[Node](nodes: Iterable[Node], describe: Callable[[Node], Candidate]) -> list[Node]:
     """Sort running servers from the best candidate to the worst. Equal candidates keep their order."""
     return sorted(nodes, key=lambda node: _rank(describe(node)), reverse=True)
 
 
-def failover_target(nodes: Iterable[_Node], describe: Callable[[_Node], Candidate]) -> _Node:
+def failover_target[Node](nodes: Iterable[Node], describe: Callable[[Node], Candidate]) -> Node:
     """Return the best server to promote when the primary is gone. `nodes` must not be empty."""
     return best_first(nodes, describe)[0]
 
 
-def switchover_target(
-    replicas: Iterable[_Node], describe: Callable[[_Node], Candidate], *, primary_offset: int
-) -> _Node | None:
+def switchover_target[Node](
+    replicas: Iterable[Node], describe: Callable[[Node], Candidate], *, primary_offset: int
+) -> Node | None:
     """Return the best replica to switch over to, or None. Lag is compared in units of `IN_FLIGHT_BYTES`."""
 
-    def with_rounded_lag(replica: _Node) -> Candidate:
+    def with_rounded_lag(replica: Node) -> Candidate:
         candidate = describe(replica)
         lag = max(0, primary_offset - candidate.offset)
         return replace(candidate, offset=primary_offset - lag // IN_FLIGHT_BYTES * IN_FLIGHT_BYTES)
@@ -101,18 +97,18 @@ def switchover_target(
     return next(iter(best_first(replicas, with_rounded_lag)), None)
 
 
-def least_data_loss(nodes: Iterable[_Node], describe: Callable[[_Node], Candidate]) -> _Node:
+def least_data_loss[Node](nodes: Iterable[Node], describe: Callable[[Node], Candidate]) -> Node:
     """Return the server with the most keys. Use it if offsets are not comparable and the user accepts data loss."""
     return max(best_first(nodes, describe), key=lambda node: describe(node).keys)
 
 
-def initial_primary(nodes: Iterable[_Node], describe: Callable[[_Node], Candidate]) -> _Node:
+def initial_primary[Node](nodes: Iterable[Node], describe: Callable[[Node], Candidate]) -> Node:
     """Return the first primary among empty servers.
 
     A server that already has replicas outranks the preferred one, so that an interrupted bootstrap resumes.
     """
 
-    def rank(node: _Node) -> tuple[int, ...]:
+    def rank(node: Node) -> tuple[int, ...]:
         candidate = describe(node)
         return (
             candidate.desired,
@@ -192,7 +188,7 @@ def tier_of(kind: DataKind, *, of_primary: bool = False, current: bool = False) 
     return Tier.CURRENT_STREAM if current or kind is DataKind.UNKNOWN else Tier.OTHER_STREAM
 
 
-DataRank: TypeAlias = tuple[Tier, float]
+type DataRank = tuple[Tier, float]
 """A sort key for data: (tier, offset or modification time). Greater is newer.
 
 Two keys are comparable only if the same `CandidateRanking` produced them.

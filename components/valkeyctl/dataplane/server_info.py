@@ -3,8 +3,6 @@
 Format: https://valkey.io/commands/info/.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """Server settings: rendering valkey.conf directives and comparing them with `CONFIG GET`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 

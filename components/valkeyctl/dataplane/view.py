@@ -1,13 +1,10 @@
 """Observed state: one record per member (reachable, unreachable or absent), and the phase and conditions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
 from itertools import islice
-from typing import Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.info import Memory, supports_atomic_migration
@@ -263,10 +260,9 @@ class Absent:
 
 
 Outcome = NodeView | Unreachable | Absent
-ServerT = TypeVar("ServerT", bound=ObservedServer)
 
 
-class ObservedServers(Generic[ServerT]):
+class ObservedServers[ServerT: ObservedServer]:
     """The base of an observation of servers, which has an outcome for every member."""
 
     outcomes: Mapping[Member, ServerT | Unreachable | Absent]

@@ -1,16 +1,11 @@
 """The one way to wait: poll at an interval until a condition holds, a timeout passes or the caller is interrupted."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TypeVar
 
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.operation import SILENT, Operation
-
-T = TypeVar("T")
 
 #: Seconds between the attempts of a wait, unless one of the next two applies.
 POLL_S = 0.3
@@ -66,7 +61,7 @@ class Poll:
                 return
             self.clock.sleep(min(self.interval_s, remaining_s))
 
-    def until(self, condition: Callable[[], T]) -> T | None:
+    def until[T](self, condition: Callable[[], T]) -> T | None:
         """Return the first true result of `condition`, or None at the timeout. Its errors propagate."""
         for _ in self:
             if result := condition():

@@ -4,8 +4,6 @@ The keys are those of the Service Binding specification (https://servicebinding.
 those that Spring Cloud Bindings reads.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ Each address has its own slice, which its Pod owns, so that Kubernetes deletes i
 switch for zone hints, and the last primary. It is the only one that Velero backs up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ may only create Events, because RBAC cannot limit them to their own by name. The
 include a timestamp.
 """
 
-from __future__ import annotations
-
 import hashlib
 import threading
 import time

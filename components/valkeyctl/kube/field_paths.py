@@ -4,8 +4,6 @@ A field set is a tree of keys, in which an empty map is a leaf. The format is de
 https://kubernetes.io/docs/reference/using-api/server-side-apply/#field-management.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Label keys, annotation keys and object names by which an instance's objects are found."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from zlib import crc32
 

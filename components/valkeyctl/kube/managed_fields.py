@@ -7,8 +7,6 @@ by mutating admission belong to no manager. A removed field leaves no trace, but
 These fields are only candidates, because a manager can also own a default. `revert_dry_run` compares the values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import reduce

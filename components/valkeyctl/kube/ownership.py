@@ -1,7 +1,5 @@
 """Writes that respect ownership: owner checks, field managers and terminating objects."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 The module also updates the EndpointSlices during a reconcile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ A client that applies an object as it has read it becomes the manager of the def
 changes nothing, because the API server or its admission sets it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from valkeyctl.kube.api.client import Api

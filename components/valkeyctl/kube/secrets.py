@@ -1,7 +1,5 @@
 """Passwords and TLS certificates in Kubernetes Secrets: reading them, and generating missing passwords."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import secrets

@@ -1,7 +1,5 @@
 """Connections to the Sentinels that monitor a replication group."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ Its controllers stop updating the EndpointSlices and the Endpoints of a Service 
 them. The Service would keep leading to every Pod that the selector has matched (ADR 6).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from valkeyctl.kube.api.client import Api

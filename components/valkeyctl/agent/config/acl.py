@@ -4,11 +4,8 @@ A new Sentinel password is accepted in addition to the old ones, because running
 changes it. The applied hashes are stored on the memory volume, so they survive an agent restart.
 """
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
-from typing import TypeVar
 
 from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.env import Environment
@@ -124,8 +121,6 @@ SENTINEL_PASSWORDS_FILE = "sentinels.accepted"
 MAX_SENTINEL_PASSWORDS = 8
 """The maximum number of Sentinel passwords accepted at once, however often the password changes."""
 
-Password = TypeVar("Password", str, bytes)
-
 
 def applied_sentinel_hashes(environment: Environment) -> tuple[str, ...]:
     """Return the hashes that the server currently accepts, newest first. Raises OSError."""
@@ -145,7 +140,9 @@ def desired_sentinel_hashes(environment: Environment) -> tuple[str, ...]:
     return hashes
 
 
-def with_previous_passwords(current: Password, known: tuple[Password, ...]) -> tuple[Password, ...]:
+def with_previous_passwords[Password: (str, bytes)](
+    current: Password, known: tuple[Password, ...]
+) -> tuple[Password, ...]:
     """Return the password `current` followed by the `known` ones, limited to `MAX_SENTINEL_PASSWORDS` entries.
 
     The oldest is always kept, because Sentinels that have not restarted still use it.

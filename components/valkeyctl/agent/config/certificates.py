@@ -1,12 +1,9 @@
 """The reload of renewed TLS certificates into the running server."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
-from typing import TypeAlias
 
 from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.files import read_consistent
@@ -23,7 +20,7 @@ _TLS_FILES = (
     "tls-dh-params-file",
 )
 
-_Snapshot: TypeAlias = Mapping[str, tuple[str, str]]
+type _Snapshot = Mapping[str, tuple[str, str]]
 """A consistent snapshot of each TLS directive's path and file digest. Files that the agent cannot read are omitted."""
 
 

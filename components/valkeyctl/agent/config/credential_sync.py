@@ -1,7 +1,5 @@
 """The update of the connection Secrets when a password or the CA changes between two runs of `pulumi up` (ADR 20)."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Sequence
@@ -113,7 +111,7 @@ class ConnectionSecretSync:
         try:
             secret = writer.api.get(path_of("v1", "secrets", namespace, spec.name))
             is_current = owner_of(secret) == writer.desired.owner and writer.update(spec, secret)
-        except (ApiNotFoundError, ApiConflictError):
+        except ApiNotFoundError, ApiConflictError:
             return False
         except KubeError as error:
             # `pulumi up` publishes the desired state before it grants access to a new copy.

@@ -1,7 +1,5 @@
 """Changes to the running server's directives. They share one `CONFIG SET`, so either all of them change or none."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ The state is kept in `AppliedConfig`, so a restarted agent resumes the rotation.
 password may have leaked.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
@@ -57,7 +55,7 @@ def list_hashes(env: Environment, address: str) -> frozenset[tuple[str, str]]:
         tls = tls_handshake(env)
         with connect_authenticated(address, env.client_port, passwords, CONFIRM_TIMEOUT_S, tls=tls) as link:
             return listed_hashes(link.execute(("ACL", "LIST"))[0])
-    except (OSError, MalformedReplyError):
+    except OSError, MalformedReplyError:
         return frozenset()
 
 

@@ -4,8 +4,6 @@ A password is written, hashed or hex-escaped, only to files with mode 0640 on a 
 argument or an environment variable (ADR 20).
 """
 
-from __future__ import annotations
-
 import json
 import re
 import threading
@@ -100,7 +98,7 @@ def read_mounted_zones(environment: Environment) -> dict[str, str]:
     """Return the mounted `InstanceStatus.zones` (ADR 17), which may be a minute old; {} if missing or invalid."""
     try:
         zones = dict(json.loads(environment.desired_state_file.with_name(ZONES_KEY).read_text()))
-    except (OSError, ValueError, TypeError, RecursionError):
+    except OSError, ValueError, TypeError, RecursionError:
         return {}
     # Every agent can write the status, and must not be able to add directives to the valkey.conf of another member.
     return {node: zone for node, zone in zones.items() if isinstance(zone, str) and _LABEL_VALUE.fullmatch(zone)}

@@ -5,8 +5,6 @@ may be data, a server therefore starts with `replica-serve-stale-data no`, and r
 configured value once it has the data, so that it keeps serving reads during a failover.
 """
 
-from __future__ import annotations
-
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.live import ConfigSetError, config_set
 from valkeyctl.agent.files import AppliedConfig

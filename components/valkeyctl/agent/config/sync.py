@@ -5,8 +5,6 @@ Directives are applied to the running server first, and stored for its next star
 is reported, and takes effect neither in the server nor in its file.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading

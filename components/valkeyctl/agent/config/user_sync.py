@@ -4,8 +4,6 @@ The ACL file is the desired state of all users, including the system users. `ACL
 atomically, and closes only the connections of users that no longer exist or have lost a subscribed channel.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The ConfigMap lists the users, and their passwords come from Secrets through the
 would replace the Pods whenever a user is added. Only hashes are stored, and only on the memory volume.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

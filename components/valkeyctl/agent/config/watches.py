@@ -1,7 +1,5 @@
 """The ConfigMaps and Secrets that the agent follows through the API server."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Set as AbstractSet
 from functools import partial

@@ -6,8 +6,6 @@ failover) and `sentinel` (the `failover` topology).
 
 # ruff: noqa: B027 - the empty methods are optional for a mode
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

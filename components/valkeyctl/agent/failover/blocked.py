@@ -5,8 +5,6 @@ writes are lost. No command can prevent that, so the agent has `watchdog.sh` kil
 none of this, because its write deadline expires.
 """
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 

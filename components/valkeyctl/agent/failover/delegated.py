@@ -3,8 +3,6 @@
 Clients wait during a switchover, and it takes many round trips. Those are much shorter from inside the cluster.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

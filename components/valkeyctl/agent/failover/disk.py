@@ -3,8 +3,6 @@
 Such a server replies MISCONF to writes, but keeps responding, so neither the cluster bus nor the Lease replaces it.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Protocol
 
@@ -94,7 +92,7 @@ class DiskSwitchover:
         try:
             with self._switchover.connect_to_replica(listed.at) as link:
                 replica = ServerInfo(info_fields(link.execute(("INFO", "replication", "persistence"))[0]))
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             return False
         copy = Copy(has_data=replica.linked, lag_bytes=primary.offset - replica.offset, silent_s=listed.lag_s or 0)
         return is_good(copy) and not self._local.disk_error(replica)

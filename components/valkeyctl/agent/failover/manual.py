@@ -3,8 +3,6 @@
 A server starts writable only if it is the only member. Otherwise the reconciler promotes one after querying them all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from valkeyctl.agent.failover.base import FailoverMode, StartAs

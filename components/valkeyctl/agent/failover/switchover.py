@@ -1,7 +1,5 @@
 """The switchover that an agent starts. A subclass per topology supplies the command that moves the primary role."""
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ A replica retries at once, and every attempt costs its primary a fork. The prima
 `repl-diskless-sync-delay`, which works for any kind of replica, and blocks none for good if the agent fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 

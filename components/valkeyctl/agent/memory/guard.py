@@ -61,7 +61,7 @@ class MemoryGuard:
             try:
                 self._check(usage)
                 interval_s = self._interval_s(usage)
-            except (OSError, MalformedReplyError, ConfigSetError):
+            except OSError, MalformedReplyError, ConfigSetError:
                 # The monitor reports a server that is down or busy. The next query connects again.
                 self._connection.close()
                 interval_s = BUSY_INTERVAL_S if usage.child else IDLE_INTERVAL_S

@@ -1,7 +1,5 @@
 """One reading of the server container's cgroup, which `memory.sh` reports, and of the server."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Mapping

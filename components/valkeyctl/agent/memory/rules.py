@@ -5,8 +5,6 @@ reported. After a wait that did not help, writes do not wait again for `RETRY_S`
 replica, such as a standby, whose last sync failed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """The state of the memory guard between two readings: the fork's progress and how long writes have waited. Pure."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """The metrics of a scrape: from the counters, the local member, the certificates and the instance's status."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
@@ -118,7 +116,7 @@ class AgentCollector(Collector):
             try:
                 periods = validity_periods((directory / name).read_text(errors="replace"))
                 starts[name,], ends[name,] = select(periods, key=lambda period: period.not_after)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue  # The config sync reports files that the server cannot load.
         prefix = "valkey_agent_certificate"
         yield _gauge(f"{prefix}_not_before_timestamp_seconds", "Start of a mounted file's validity.", ["file"], starts)

@@ -8,8 +8,6 @@ file takes precedence, but it reads that file only on `GET /-/reload`. The file 
 two containers mount.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from http import HTTPStatus

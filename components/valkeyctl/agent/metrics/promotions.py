@@ -4,8 +4,6 @@ The cluster bus, the Sentinels, the HA loop and `pulumi up` can all promote a re
 every case, so its agent counts the promotion, and the sum over an instance counts each one once.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A check runs only when `valkeyctl status`, `pulumi up` or a scrape needs its res
 dry runs, which pass through authorization and admission like real ones.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

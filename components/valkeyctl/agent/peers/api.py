@@ -8,8 +8,6 @@ request's nonce, so it cannot be replayed. A request can be replayed, so it is a
 an action.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass

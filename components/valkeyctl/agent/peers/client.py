@@ -1,12 +1,9 @@
 """The peer API client, and the addresses of the other members."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Generic, TypeVar
 
 from valkeyctl.agent import http
 from valkeyctl.agent.env import Environment
@@ -125,15 +122,12 @@ STATUS_CACHE_S = 15.0
 """Seconds for which a peer's last status stays valid. An agent restarts within that time."""
 
 
-_Status = TypeVar("_Status")
-
-
 def is_server_loading(status: MemberStatus) -> bool:
     """Return whether the member's server is loading its dataset, or is about to."""
     return status.server is ProcessState.LOADING
 
 
-class RecentStatusCache(Generic[_Status]):
+class RecentStatusCache[Status]:
     """A cache of the last status of each peer. Not thread-safe.
 
     A wait for a peer can take an hour, with several requests per second, so some request will go unanswered because an
@@ -141,7 +135,7 @@ class RecentStatusCache(Generic[_Status]):
     """
 
     def __init__(
-        self, keep: Callable[[_Status], bool] = lambda _: True, now: Callable[[], float] = time.monotonic
+        self, keep: Callable[[Status], bool] = lambda _: True, now: Callable[[], float] = time.monotonic
     ) -> None:
         """Create an empty cache. `keep` returns whether to cache a status.
 
@@ -150,9 +144,9 @@ class RecentStatusCache(Generic[_Status]):
         """
         self._keep = keep
         self._now = now
-        self._cached: dict[Member, tuple[float, _Status]] = {}
+        self._cached: dict[Member, tuple[float, Status]] = {}
 
-    def with_cached(self, statuses: Mapping[Member, _Status]) -> Mapping[Member, _Status]:
+    def with_cached(self, statuses: Mapping[Member, Status]) -> Mapping[Member, Status]:
         """Return `statuses`, plus the cached status of each peer that did not respond.
 
         Also updates the cache, so call it with the result of every query.

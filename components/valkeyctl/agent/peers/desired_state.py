@@ -1,7 +1,5 @@
 """The desired state as the agent knows it: from the mounted ConfigMap, or from the API server."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -21,7 +19,7 @@ def read_mounted_state(environment: Environment) -> DesiredState | None:
     """Return the mounted desired state, which may be a minute old, or None if it is missing or invalid."""
     try:
         return _parse(environment.desired_state_file.read_text(), environment.instance)
-    except (OSError, ValkeyctlError):
+    except OSError, ValkeyctlError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Name resolution. Addresses are cached because DNS may fail with the same Kubernetes node as the primary."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A replication group as one of its members knows it: the spec, the members' addresses, and the local upstream."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ replaced Pod can be the primary much sooner. The agent therefore watches the End
 passes the addresses to its own lookups, to its server's `/etc/hosts`, and to the Sentinels.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time
@@ -137,7 +135,7 @@ class HostSync:
             at = self._dns.resolve(sentinel), env.sentinels[0].port
             with connect_authenticated(*at, passwords, SENTINEL_TIMEOUT_S, tls=tls) as link:
                 link.execute(store, ("SENTINEL", "FLUSHCONFIG"))
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             return False
         return True
 

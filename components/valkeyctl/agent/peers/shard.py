@@ -1,7 +1,5 @@
 """The other Pods of the local member's shard, as the API server reports them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

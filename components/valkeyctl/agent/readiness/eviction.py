@@ -10,8 +10,6 @@ An agent sets it while its member is no copy to rely on, and stopping it loses n
 A Pod whose agent has failed stays protected.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass

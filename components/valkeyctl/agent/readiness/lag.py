@@ -3,8 +3,6 @@
 A replica's own `INFO` shows a link that is up, however far behind it is. Only the primary's offset reveals the lag.
 """
 
-from __future__ import annotations
-
 import time
 
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember
@@ -78,7 +76,7 @@ class LagMeter:
         except TimeoutError:
             self._connection.close()
             return False
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             # A primary that rejects the agent, as at `maxclients`, may still serve its replica well.
             self._connection.close()
             return state.link_idle_s <= PING_S

@@ -1,7 +1,5 @@
 """The startup and readiness probes. A Pod is Ready if it serves clients and is a good copy of its shard's data."""
 
-from __future__ import annotations
-
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.desired_state import has_source, read_mounted_state
 from valkeyctl.agent.readiness.lag import LagMeter

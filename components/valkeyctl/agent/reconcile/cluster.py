@@ -3,8 +3,6 @@
 The flow of a reconcile is in `heal`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import replace

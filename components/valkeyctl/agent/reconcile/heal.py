@@ -5,13 +5,11 @@ toward the state that `pulumi up` published. The flow is the same for all topolo
 `Healer`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Generic, Protocol
+from typing import Protocol
 
 from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileContext, ReconcileResult
 from valkeyctl.agent.server.tls import mounted_certificates
@@ -29,7 +27,7 @@ from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import read_pod_states
-from valkeyctl.kube.records.desired_state import StateT
+from valkeyctl.kube.records.desired_state import CommonState
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_observed_status
 
 DESIRED_STATE_CHECK_S = 2.0
@@ -37,7 +35,7 @@ DESIRED_STATE_CHECK_S = 2.0
 
 
 @dataclass
-class ReconcileReporter(Operation, Generic[StateT]):
+class ReconcileReporter[StateT: CommonState](Operation):
     """The discovery, cancellation and reporting of one reconcile under the Lease.
 
     Attributes:
@@ -219,7 +217,7 @@ class Healer(Protocol):
         ...
 
 
-def heal(reconciler: Healer, reporter: ReconcileReporter[StateT]) -> ReconcileResult:
+def heal[StateT: CommonState](reconciler: Healer, reporter: ReconcileReporter[StateT]) -> ReconcileResult:
     """Reconcile the instance and report the result, while the Lease is held.
 
     Raises:

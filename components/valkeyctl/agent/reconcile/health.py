@@ -4,8 +4,6 @@ A check uses only the local server's state, so an idle agent sends no requests. 
 reconcile observes all members before it acts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -60,7 +58,7 @@ def check_cluster(environment: Environment, state: ServerState, desired: Collect
         return HealthResult()
     try:
         node = parse.node_view(environment.endpoint, (state.nodes, state.cluster_info, state.info))
-    except (StillLoadingError, ValueError, LookupError):
+    except StillLoadingError, ValueError, LookupError:
         return HealthResult()
     alive = {environment.member}
     primaries = {environment.member} if node.slots else set[Member]()

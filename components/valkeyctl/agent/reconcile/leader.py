@@ -4,8 +4,6 @@ While the instance is undisturbed, the loop sends no requests and holds no Lease
 reconciles, but the servers keep serving.
 """
 
-from __future__ import annotations
-
 import time
 
 from valkeyctl.agent import counters

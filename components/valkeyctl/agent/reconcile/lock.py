@@ -1,7 +1,5 @@
 """One attempt to reconcile under the reconcile Lease, and its outcomes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum

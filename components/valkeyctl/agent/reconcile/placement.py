@@ -1,7 +1,5 @@
 """The check of a cluster's placement after a fault or a change of roles, which can start a switchover (ADR 17)."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

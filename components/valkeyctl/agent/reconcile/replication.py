@@ -4,8 +4,6 @@ An agent uses the same planner as `pulumi up`, but never accepts data loss and n
 If a Lease or Sentinels select the primary, every pass reads their current choice.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """The role labels of the Pods. They are for users and their selectors; this project does not rely on them."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

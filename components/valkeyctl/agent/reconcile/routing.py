@@ -6,8 +6,6 @@ primary may not know that it was replaced (ADR 14). It also updates the role lab
 demotion. An API server outage blocks these tasks but does not affect the server.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import threading
@@ -373,7 +371,7 @@ class ClientRouter(Routing):
             before = resets()
             with ServerConnection(address, env.client_port, ROUTE_TEST_TIMEOUT_S, tls_handshake(env)) as link:
                 return link.execute(("RESET",)) == [b"RESET"] and resets() == before
-        except (OSError, MalformedReplyError):  # Some networks do not route a Pod's connection back to itself.
+        except OSError, MalformedReplyError:  # Some networks do not route a Pod's connection back to itself.
             return False
 
     def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:

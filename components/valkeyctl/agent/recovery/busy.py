@@ -8,8 +8,6 @@ During any other command, the server does not reply at all, and the liveness pro
 the command after the failover blocks the promoted replica too, so the only copy is exempt from that probe.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from abc import ABC, abstractmethod

@@ -5,8 +5,6 @@ the first primary after a loss started without data, has never been synchronized
 keys. Its own key count proves nothing, because clients write at once.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ If another member serves the data, the files are set aside and the server resync
 place and the start is held. That keeps the server container running, so that `repair.sh` can be executed in it.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

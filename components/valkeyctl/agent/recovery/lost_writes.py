@@ -5,8 +5,6 @@ A promoted server reports where it left its predecessor's replication stream, in
 eviction advance it too. Only commands that change data also advance `rdb_changes_since_last_save`.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from dataclasses import dataclass

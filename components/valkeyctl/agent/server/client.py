@@ -8,8 +8,6 @@ A connection never retries a command and never reconnects. Fencing depends on th
 `REPLICAOF NO ONE` may reach only the server process that was checked over the same connection.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -1,7 +1,5 @@
 """Parsing of a stopped server's data directory: `nodes.conf`, the RDB header and the AOF."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The files that the last server left, and those that the next server will start with."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The poll loop of the local server. It keeps one connection open, so it notices the server's exit immediately."""
 
-from __future__ import annotations
-
 import os
 import select
 import threading

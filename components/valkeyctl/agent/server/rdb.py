@@ -7,8 +7,6 @@ A file starts with a signature of nine bytes, followed by AUX fields, each an op
 keys. A string is encoded as a length and its bytes, as a small integer, or compressed with LZF.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from mmap import mmap
@@ -88,7 +86,7 @@ def parse_rdb_header(start: bytes) -> RdbHeader:
             is_aof_preamble=fields.get(b"aof-preamble") == b"1",
             is_aof_base=fields.get(b"aof-base") == b"1",
         )
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return RdbHeader()
 
 

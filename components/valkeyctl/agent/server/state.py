@@ -1,7 +1,5 @@
 """The state of the local server: one immutable record per poll."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """TLS for the agent's connections to other servers and to Sentinels."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@ That follows a force-deletion while the kubelet is down. The Services and DNS no
 replicas, the Sentinels and the cluster bus keep their connections to it, so nothing would replace it.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

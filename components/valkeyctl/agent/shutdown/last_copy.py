@@ -8,8 +8,6 @@ Pods that are deleted "at once" are deleted one after the other. A primary that 
 and switches over to it. A terminating replica therefore waits for that switchover, and then acts as the primary.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The preStop hook of all topologies. Its script sends a request over an `IpcChannel`, and returns on any answer."""
 
-from __future__ import annotations
-
 import time
 from typing import Protocol
 
@@ -72,7 +70,7 @@ def _writes_paused(local: LocalMember) -> bool:
     try:
         with local.connect() as link:
             info = info_fields(link.execute(("INFO", "clients"))[0])
-    except (OSError, MalformedReplyError):
+    except OSError, MalformedReplyError:
         return False
     return info.get("paused_reason") == "client_pause" and int(info["paused_timeout_milliseconds"]) > THROTTLE_PAUSE_MS
 

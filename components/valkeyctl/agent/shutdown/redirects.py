@@ -1,7 +1,5 @@
 """The clients that a terminating replica still redirects, because their slot map is outdated (ADR 17)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from valkeyctl.agent.local_member import LocalMember
@@ -17,7 +15,7 @@ def count_redirects(local: LocalMember) -> int:
     try:
         with local.connect() as link:
             return redirect_count(info_fields(link.execute(("INFO", "errorstats"))[0]))
-    except (OSError, MalformedReplyError):
+    except OSError, MalformedReplyError:
         return 0
 
 
@@ -45,5 +43,5 @@ def close_minimal_clients(local: LocalMember, hook_age_s: float) -> int:
             clients = filter(is_minimal_client, parse_client_list(listed))
             kills = [("CLIENT", "KILL", "ID", client["id"]) for client in clients if int(client["age"]) >= min_age_s]
             return link.execute(*kills).count(1) if kills else 0
-    except (OSError, MalformedReplyError):
+    except OSError, MalformedReplyError:
         return 0

@@ -1,7 +1,5 @@
 """The decision whether a primary whose Pod is terminating may switch over and stop. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """The pause of a stopping primary's writes, which lets a lagging replica catch up."""
 
-from __future__ import annotations
-
 import threading
 
 from valkeyctl.agent.local_member import LocalMember

@@ -1,7 +1,5 @@
 """Connections from an agent to the source, with the password and certificates that the desired state names."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The loop that keeps the local server attached to the source, or to the member that replicates it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The agent's thread that replicates a source, and the route through which `pulumi up` reads its reports (ADR 27)."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -5,8 +5,6 @@ behalf, and then copies bytes in both directions. The server therefore never has
 reach the source once the relay is closed. Protocol: https://valkey.io/topics/replication/.
 """
 
-from __future__ import annotations
-
 import hmac
 import io
 import select

@@ -1,7 +1,5 @@
 """The state of replication from a source, which the agents report to `pulumi up` and `status`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

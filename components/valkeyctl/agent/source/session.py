@@ -4,8 +4,6 @@ A full sync overwrites the local data. The relay may therefore connect only if, 
 the desired state still has the source, and the very server that it has reached continues the data.
 """
 
-from __future__ import annotations
-
 import ssl
 import threading
 import time
@@ -203,7 +201,7 @@ class SourceSession:
             report = self._compare(self._query())
         except ValkeyctlError as error:
             report = SourceReport(problem=SourceProblem(error.what, error.cause, error.remedy))
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             report = SourceReport(problem=SourceProblem(f"{self.source.address} is not a Redis or Valkey server"))
         # The checks need the local server's version and settings.
         self._is_usable = report.continues and report.problem is None and self._local.monitor.state.serving

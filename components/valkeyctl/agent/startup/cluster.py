@@ -1,7 +1,5 @@
 """The start policy of a cluster. Any files are moved aside by the server container, which alone can write to them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from dataclasses import replace

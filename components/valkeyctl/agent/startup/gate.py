@@ -5,8 +5,6 @@ The server container requests each start over an `IpcChannel`. `StartupGate` hol
 policies collect the inputs of the startup rules, which are in `agent.failover`, and render the configuration.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The start policy of a replication group."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The parts of a cluster member's agent."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache, partial
 

@@ -1,7 +1,5 @@
 """The parts of a replication group's agent. A `FailoverMode` supplies those that depend on the mode."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

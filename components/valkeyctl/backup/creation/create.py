@@ -4,8 +4,6 @@ Each file holds exactly the keys of the slots that the manifest records for it, 
 A slot migration therefore invalidates only the files of the shards that it changes, and those are taken again.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter
@@ -121,7 +119,7 @@ class BackupRun:
                         deadline.at = math.inf
                         reported = ""
                 return [self._files[shard.number] for shard in shards]
-            except (StorageError, PermanentError):
+            except StorageError, PermanentError:
                 raise
             except ValkeyctlError as error:
                 problem = f"{error.where}: {error.problem}" if error.where else error.problem

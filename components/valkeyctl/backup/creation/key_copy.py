@@ -4,8 +4,6 @@ It has every key that exists throughout the copy, but the keys are not from one 
 type and the value as in an RDB file, followed by a footer. Format: `src/rdb.h` in Valkey's source code.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from collections.abc import Iterator

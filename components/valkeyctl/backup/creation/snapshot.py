@@ -4,8 +4,6 @@ The server forks, and its child process writes the snapshot to the connection. I
 Source: https://valkey.io/topics/replication/ and https://valkey.io/commands/sync/.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager

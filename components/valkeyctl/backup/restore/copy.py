@@ -1,10 +1,7 @@
 """The restore: checks, the copy of each shard of the origin, and the verification."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from valkeyctl.backup.connection import UnavailableError
 from valkeyctl.backup.dataset import (
@@ -28,8 +25,6 @@ from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 RETRY_DELAYS_S: Sequence[float] = (1, 4, 10, 15, 15)
 """The seconds before each further attempt. Together they outlast a failover."""
-
-T = TypeVar("T")
 
 
 def not_empty(cause: str) -> PermanentError:
@@ -111,7 +106,7 @@ def _copy(
     return tally.keys, tally.verify(before, after)
 
 
-def _retrying(attempt: Callable[[], T], report: Reporter) -> T:
+def _retrying[T](attempt: Callable[[], T], report: Reporter) -> T:
     for number, delay_s in enumerate(RETRY_DELAYS_S, start=1):
         try:
             return attempt()

@@ -4,8 +4,6 @@ Equal totals would be the wrong test: keys expire during the copy, the instance 
 the source. Keys without an expiration time are therefore counted exactly, and the others against a lower bound.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

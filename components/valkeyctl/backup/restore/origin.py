@@ -1,7 +1,5 @@
 """The origins of a restore: a backup, an RDB file, or a `Source`. Each provides servers or files to read keys from."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext

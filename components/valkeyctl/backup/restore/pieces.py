@@ -5,8 +5,6 @@ instead writes a large key as an AOF, which has the commands for every type, inc
 hash fields. It limits only their number of elements, so this module divides them by size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import BinaryIO
 

@@ -1,7 +1,5 @@
 """Pipelined writes to one primary, at a pace that its memory and its replicas allow."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 

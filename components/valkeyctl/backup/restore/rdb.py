@@ -4,8 +4,6 @@ This module reads names, expiration times and lengths. It decodes no value other
 scratch server does that. Format: `src/rdb.h` and `rdbSaveObject` in Valkey's source code.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Generator, Iterator

@@ -1,7 +1,5 @@
 """Reading all keys of one database of a server, with read-only commands."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from enum import Enum

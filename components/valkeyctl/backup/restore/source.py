@@ -1,7 +1,5 @@
 """A running Redis or Valkey as the origin of a restore: its credentials, and the discovery of its primaries."""
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """The instance that a restore fills: the discovery of its primaries, and pipelined writes to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The copy of the keys and functions of one shard of the origin, from a server or from an RDB file (ADR 29)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

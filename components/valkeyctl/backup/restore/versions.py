@@ -4,8 +4,6 @@ An RDB file and a `DUMP` payload both have the RDB version of their writer. A se
 `rdb-version-check relaxed`. Even then, it rejects the types that it does not know. Source: `valkey.conf`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from valkeyctl.backup.dataset import Dataset

@@ -4,8 +4,6 @@ Every rule must be valid on every supported version, because a server does not s
 file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Signatures of the messages to and between agents, with keys that are derived from a password."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Sequence

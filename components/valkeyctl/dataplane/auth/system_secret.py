@@ -8,8 +8,6 @@ whose current password is in another Secret:
     previous-expires   The Unix time at which the previous passwords expire. Absent until they have been replaced.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import time

@@ -4,8 +4,6 @@ A record refers to passwords by Secret and key, so it may appear in Pulumi's sta
 Source of the rule syntax: https://valkey.io/topics/acl/.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

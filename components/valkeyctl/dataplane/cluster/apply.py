@@ -1,7 +1,5 @@
 """Execution of plan steps as Valkey commands."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

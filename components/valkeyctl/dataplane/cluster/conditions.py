@@ -1,7 +1,5 @@
 """The phase and conditions of a cluster, derived from an observation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain

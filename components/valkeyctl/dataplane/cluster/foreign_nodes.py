@@ -4,8 +4,6 @@ FORGET cannot remove a live foreign node: it sends MEET again, and the FORGET sp
 forget each other. Instead, our empty members leave the foreign cluster, and members with data stay (ADR 9).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 
 from valkeyctl.dataplane.cluster.membership import has_open_slots

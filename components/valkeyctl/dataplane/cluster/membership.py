@@ -1,7 +1,5 @@
 """Rules for membership: `CLUSTER MEET` for members, and `CLUSTER FORGET` for nodes that are permanently gone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence, Set
 from functools import lru_cache
 from ipaddress import ip_address

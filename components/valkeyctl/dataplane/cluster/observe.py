@@ -1,7 +1,5 @@
 """Parallel observation of all nodes of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Formats: https://valkey.io/commands/cluster-nodes/, /cluster-info/ and /info/. U
 reply raises ValueError, KeyError or IndexError, which the caller converts to `errors.InvalidReplyError`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache

@@ -1,9 +1,6 @@
 """Pausing writes with `CLIENT PAUSE`, and the checks of the disks before all servers stop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 from valkeyctl.dataplane.connection.client import Client, Command, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
@@ -12,7 +9,6 @@ from valkeyctl.dataplane.info import aof_problem, parse_info, persistence_proble
 from valkeyctl.dataplane.model import Endpoint, Member
 
 Endpoints = Mapping[Member, Endpoint]
-ResultT = TypeVar("ResultT")
 
 MAX_ATTEMPTS = 4
 """The number of attempts, of `TIMEOUT_S` each, before a server that does not reply counts as failed."""
@@ -68,7 +64,7 @@ def execute_on(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) ->
     return {member: error for member, error in results.items() if isinstance(error, ValkeyctlError)}
 
 
-def _each_with_retry(
+def _each_with_retry[ResultT](
     dialer: Dialer, endpoints: Endpoints, query: Callable[[Client], ResultT]
 ) -> Mapping[Member, ResultT | ValkeyctlError]:
     """Call `query` for all members and retry timeouts, which a busy machine can cause. `query` must be idempotent."""

@@ -5,8 +5,6 @@ The regular pings have no deadline, because a node postpones its ping to a peer 
 Valkey drops the Pub/Sub messages for it until the link is back. Lowering `cluster-ping-interval` keeps the links open.
 """
 
-from __future__ import annotations
-
 from typing import cast
 
 from valkeyctl.dataplane.cluster import parse

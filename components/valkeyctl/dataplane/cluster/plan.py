@@ -1,9 +1,5 @@
 """The cluster planner: applies the rules in order to the spec and an observation. Pure."""
 
-from __future__ import annotations
-
-from typing import TypeAlias
-
 from valkeyctl.dataplane.cluster.foreign_nodes import separate_from_foreign
 from valkeyctl.dataplane.cluster.membership import announce_slots, forget_gone_nodes, meet_members
 from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchovers
@@ -111,7 +107,7 @@ def _has_outdated_entry(state: ClusterState, node: NodeView, *, external: bool) 
     )
 
 
-ClusterPlan: TypeAlias = Done | Blocked | Steps[Action]
+type ClusterPlan = Done | Blocked | Steps[Action]
 
 
 def plan(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:

@@ -1,7 +1,5 @@
 """The reconcile of a cluster: the shared loop of `dataplane.reconcile`, with hooks that track slot migrations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 

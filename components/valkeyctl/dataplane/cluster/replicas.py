@@ -1,7 +1,5 @@
 """Rules for replicas and switchover: `CLUSTER REPLICATE` and `CLUSTER FAILOVER`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from valkeyctl.dataplane.cluster.membership import knows

@@ -1,7 +1,5 @@
 """The planners and the spec that apply during a rollout. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from valkeyctl.dataplane.cluster.membership import announce_slots

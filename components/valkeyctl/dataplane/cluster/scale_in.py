@@ -5,8 +5,6 @@ slot map, from which valkey-py never recovers. The reset therefore waits until t
 Service no longer leads to the node, whose agent fails the readiness probe.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace

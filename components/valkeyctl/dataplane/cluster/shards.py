@@ -1,7 +1,5 @@
 """Determination of each shard's primary, and of the nodes whose ID is new."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set

@@ -4,8 +4,6 @@ Their classification determines how every rule treats them. A node that may retu
 permanently gone is forgotten, and a foreign node blocks the reconcile.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`ClusterState`: slot owners, voters and stale nodes, derived from one observation. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property

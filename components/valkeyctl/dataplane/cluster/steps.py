@@ -1,7 +1,5 @@
 """The steps of the cluster planner: immutable records of one action on one member."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import ClassVar

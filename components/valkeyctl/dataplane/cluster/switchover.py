@@ -1,7 +1,5 @@
 """The switchover of a shard with `CLUSTER FAILOVER`, for the reconcile loop and the preStop hook (ADR 17)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import cast
 

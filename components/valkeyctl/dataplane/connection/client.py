@@ -1,7 +1,5 @@
 """The Valkey client on valkey-py: dialers, pipelines and error translation."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

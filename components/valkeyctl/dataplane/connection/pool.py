@@ -1,14 +1,12 @@
 """Reusable connections to members, parallel requests, and tracking of how long a member has been missing."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer, raise_errors
@@ -26,11 +24,8 @@ STATUS_TIMEOUT_S = 4.0
 CONNECT_TIMEOUT_S = 8.0
 MAX_PARALLEL = 32
 
-Key = TypeVar("Key")
-Result = TypeVar("Result")
 
-
-def fan_out(
+def fan_out[Key, Result](
     keys: Iterable[Key],
     work: Callable[[Key], Result],
     *,
@@ -52,7 +47,7 @@ def fan_out(
 
 
 @dataclass
-class _FanOut(Generic[Key, Result]):
+class _FanOut[Key, Result]:
     """The state that the threads of one `fan_out` share."""
 
     keys: list[Key]
@@ -145,7 +140,7 @@ class ConnectionPool:
                 )
             return self._slow_pools[lane]
 
-    def each(
+    def each[Result](
         self,
         endpoints: Mapping[Member, Endpoint],
         query: Callable[[Client], Result],
@@ -274,7 +269,6 @@ class PooledServer:
 
 _STOPS_WRITES = "stop-writes-on-bgsave-error"
 
-ObservedT = TypeVar("ObservedT")
 
 _REASONS: tuple[tuple[type[errors.ValkeyctlError], UnreachableReason], ...] = (
     (errors.AuthFailedError, UnreachableReason.AUTH_FAILED),
@@ -294,10 +288,9 @@ _TRANSIENT_REASONS = (UnreachableReason.TIMEOUT, UnreachableReason.CONNECT_FAILE
 """Failures that an immediate retry may resolve."""
 
 
-ViewT = TypeVar("ViewT", bound=ObservedServers[Any])
-
-
-def observe_with_retry(dialer: Dialer, timeout_s: float, observe: Callable[[ConnectionPool], ViewT]) -> ViewT:
+def observe_with_retry[ViewT: ObservedServers[Any]](
+    dialer: Dialer, timeout_s: float, observe: Callable[[ConnectionPool], ViewT]
+) -> ViewT:
     """Call `observe` with new connections, and once more if any member timed out or could not be connected to."""
     with ConnectionPool(dialer, timeout_s=timeout_s) as pool:
         view = observe(pool)
@@ -328,7 +321,7 @@ def confirm_disk_problem(session: Client, problem: str) -> str:
     return "" if settings.get("save") == "" or settings.get(_STOPS_WRITES) == "no" else problem
 
 
-def observe_members(
+def observe_members[ObservedT](
     pool: ConnectionPool,
     members: Collection[Member],
     endpoints: Mapping[Member, Endpoint],
@@ -362,11 +355,9 @@ DISCOVERY_TTL_S, DISCOVERY_TTL_WHEN_MISSING_S = 0.5, 0.2
 TIMEOUT_BACKOFF_S = 2.0
 """How long a member is skipped after a timeout, so that it does not slow down every pass."""
 
-NodeT = TypeVar("NodeT")
-
 
 @dataclass
-class MemberTracker(Generic[NodeT]):
+class MemberTracker[NodeT]:
     """An observer that tracks the members of any topology across passes. Not thread-safe.
 
     Attributes:

@@ -1,7 +1,5 @@
 """Connections that outlast their pool, because a new port-forward costs four round trips, or five with TLS."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass
 

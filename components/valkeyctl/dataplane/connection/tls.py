@@ -4,8 +4,6 @@ All members of an instance and the clients that manage them use the same certifi
 clients of each other.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import os

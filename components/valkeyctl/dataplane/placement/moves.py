@@ -1,7 +1,5 @@
 """The choice of the replicas whose move to an empty Kubernetes node restores fault tolerance. Pure. See ADR 17."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The switchovers that spread the primaries of an observed cluster. Pure. See ADR 17."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

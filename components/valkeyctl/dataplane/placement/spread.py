@@ -7,8 +7,6 @@ cheapest such flow needs the fewest switchovers. The result is optimal and takes
 second for 128 shards of six members.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The Kubernetes nodes and zones whose loss an instance would not survive. Pure. See ADR 17."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

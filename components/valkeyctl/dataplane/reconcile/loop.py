@@ -4,20 +4,18 @@ A topology supplies its observer, planner and executor as a `Reconciler`. The cl
 because its slot migrations keep running in the background between passes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps, StepT
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
-from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
 
 READY = "Ready: Valkey is in the desired state"
 MIN_POLL_S = 0.02
@@ -34,10 +32,8 @@ MIN_RUN_S = 1.0
 """The minimum time that a reconcile gets, even if the shared `Deadline` has already passed."""
 _MAX_LISTED = 10
 
-ViewT = TypeVar("ViewT")
 
-
-class Reconciler(Protocol[ViewT, StepT]):
+class Reconciler[ViewT, StepT: BaseStep](Protocol):
     """The topology-specific part of a reconcile, which holds the spec, discovery and connections.
 
     The methods after `summarize` are hooks for steps that keep running after they were applied. Their defaults suit
@@ -85,7 +81,7 @@ class Reconciler(Protocol[ViewT, StepT]):
         return ""
 
 
-def run(
+def run[ViewT, StepT: BaseStep](
     work: Reconciler[ViewT, StepT],
     *,
     deadline_s: float,
@@ -109,7 +105,7 @@ def run(
     return _Loop(work, operation, deadline_s, deadline).run()
 
 
-class _Attempts(Generic[StepT]):
+class _Attempts[StepT: BaseStep]:
     """The history of the steps of one reconcile, which determines when each is applied or retried."""
 
     def __init__(self) -> None:
@@ -146,7 +142,7 @@ class _Attempts(Generic[StepT]):
 
 
 @dataclass
-class _Loop(Generic[ViewT, StepT]):
+class _Loop[ViewT, StepT: BaseStep]:
     work: Reconciler[ViewT, StepT]
     operation: Operation
     timeout_s: float

@@ -1,10 +1,7 @@
 """The result types of all planners: done, blocked, or the steps of one pass."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Generic, TypeAlias, TypeVar
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import WaitReason
@@ -14,9 +11,6 @@ from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Condition, Status, U
 
 WAIT_FOR_REPLACEMENT = "a replica has its data and its Pod is replaced"
 """The text of the wait for a member whose endpoint is `terminating`."""
-
-
-StepT = TypeVar("StepT", bound=BaseStep)
 
 
 @dataclass(frozen=True)
@@ -44,7 +38,7 @@ class Blocked:
 
 
 @dataclass(frozen=True)
-class Steps(Generic[StepT]):
+class Steps[StepT: BaseStep]:
     """The plan for one pass: steps to apply now and conditions to wait for. Applying any subset is safe.
 
     Attributes:
@@ -67,7 +61,7 @@ class Steps(Generic[StepT]):
         return tuple(step.describe() for step in self.steps)
 
 
-Plan: TypeAlias = Done | Blocked | Steps[StepT]
+type Plan[StepT: BaseStep] = Done | Blocked | Steps[StepT]
 
 
 @dataclass(frozen=True)
@@ -82,7 +76,7 @@ class PlanLine:
     wait_reason: WaitReason | None = None
 
 
-def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
+def lines_of[StepT: BaseStep](planned: Plan[StepT]) -> tuple[PlanLine, ...]:
     """Describe a plan's steps for display, followed by what blocks it, if anything. Empty if the plan is Done."""
     if isinstance(planned, Blocked):
         return (PlanLine(f"fail: {planned.describe()}", blocked=planned),)
@@ -95,7 +89,7 @@ def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
     return ()
 
 
-def ready_condition(planned: Plan[StepT]) -> Condition:
+def ready_condition[StepT: BaseStep](planned: Plan[StepT]) -> Condition:
     """Return the Ready condition, which is true exactly if the plan is Done."""
     if isinstance(planned, Done):
         return Condition("Ready", Status.TRUE, "Reconciled")
@@ -106,7 +100,7 @@ def ready_condition(planned: Plan[StepT]) -> Condition:
 
 
 @dataclass
-class PlanBuilder(Generic[StepT]):
+class PlanBuilder[StepT: BaseStep]:
     """A collector for the results of a planner's rules.
 
     Attributes:

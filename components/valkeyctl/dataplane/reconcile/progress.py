@@ -1,7 +1,5 @@
 """Progress reports of a reconcile, including the keys and bytes of a slot migration."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field

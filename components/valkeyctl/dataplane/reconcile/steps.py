@@ -1,7 +1,5 @@
 """The base types that the steps of all topologies share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import ClassVar
 

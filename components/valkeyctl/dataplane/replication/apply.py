@@ -1,7 +1,5 @@
 """Execution of plan steps as Valkey commands, and the reconcile of a replication group."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -13,7 +11,8 @@ from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member, pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile import loop as reconcile
-from valkeyctl.dataplane.reconcile.plan import Plan, StepT
+from valkeyctl.dataplane.reconcile.plan import Plan
+from valkeyctl.dataplane.reconcile.steps import BaseStep
 from valkeyctl.dataplane.replication.clients import NO_ROUTING, Participant, PlannedSwitchover, Routing, demote
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.observe import query_members
@@ -52,7 +51,7 @@ def apply_all(
     return failed
 
 
-def send_steps(
+def send_steps[StepT: BaseStep](
     pool: ConnectionPool,
     steps: Sequence[StepT],
     endpoints: Mapping[Member, Endpoint],

@@ -1,7 +1,5 @@
 """The clients of a primary that gives up its role: their route, and their disconnection at its demotion (ADR 14)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Protocol, cast
 

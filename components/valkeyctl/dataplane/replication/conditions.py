@@ -1,7 +1,5 @@
 """The phase and conditions of a replication group: of its servers, and combined with those of its Sentinels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A server that reports the primary role was given it deliberately, and normally k
 with the most data is promoted. If that cannot be determined, the user must decide. See ADR 13.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 

@@ -1,12 +1,9 @@
 """The desired and the observed state of a replication group, parsed from `INFO`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
-from typing import TypeAlias
 
 from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.info import (
@@ -209,7 +206,7 @@ class ServerView(ObservedServer):
         return self.link is not None and self.link.was_up
 
 
-Outcome: TypeAlias = ServerView | Unreachable | Absent
+type Outcome = ServerView | Unreachable | Absent
 
 
 @dataclass(frozen=True)

@@ -1,7 +1,5 @@
 """Parallel observation of a replication group's servers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 A switchover loses no acknowledged write, because the primary pauses writes until the replica has caught up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from valkeyctl.dataplane.errors import WaitReason

@@ -1,7 +1,5 @@
 """`ReplicationState`: the replication topology of one observation, and which members may have data. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

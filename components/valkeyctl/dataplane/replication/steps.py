@@ -1,9 +1,7 @@
 """The steps of the replication planner: immutable records of one action on one member."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
-from typing import ClassVar, TypeAlias
+from typing import ClassVar
 
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.steps import BaseStep
@@ -116,4 +114,4 @@ class AbortSwitchover(BaseStep):
     template: ClassVar[str] = "abort a stuck switchover (FAILOVER ABORT)"
 
 
-Action: TypeAlias = SetAnnounceIp | Promote | Replicate | Demote | Switchover | DemoteFenced | AbortSwitchover
+type Action = SetAnnounceIp | Promote | Replicate | Demote | Switchover | DemoteFenced | AbortSwitchover

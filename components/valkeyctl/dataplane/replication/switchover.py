@@ -14,8 +14,6 @@ Once the target may have been promoted, only a demotion ends the fence. `INFO` s
 after an interruption the server's agent or the next reconcile demotes the server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

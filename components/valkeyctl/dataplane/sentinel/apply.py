@@ -1,7 +1,5 @@
 """Execution of plan steps and switchovers, and the reconcile of Sentinel monitoring."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """The conditions of the Sentinels that monitor a replication group."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.model import Member

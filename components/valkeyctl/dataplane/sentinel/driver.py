@@ -4,8 +4,6 @@
 server first, which then replies READONLY and UNBLOCKED. So it is only the promotion step of `SwitchoverDriver`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass

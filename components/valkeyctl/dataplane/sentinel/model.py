@@ -1,7 +1,5 @@
 """The spec of Sentinel monitoring, and the records of an observation."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property

@@ -4,8 +4,6 @@ Formats: https://valkey.io/topics/sentinel/, /commands/info/. A malformed reply 
 IndexError, which the caller converts to InvalidReplyError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Format: https://valkey.io/topics/sentinel/. A malformed reply raises ValueError or KeyError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from valkeyctl.dataplane.model import Address

@@ -3,8 +3,6 @@
 The entry point is `plan`. Each rule reads the `SentinelState` and adds steps, waits or problems to `builder`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

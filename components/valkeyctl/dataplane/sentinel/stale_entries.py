@@ -7,8 +7,6 @@ therefore runs on one Sentinel at a time and only while everything is healthy. T
 Sentinel has rediscovered all its peers.
 """
 
-from __future__ import annotations
-
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
 from valkeyctl.dataplane.sentinel.model import KnownReplica, KnownSentinel, Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState

@@ -1,7 +1,5 @@
 """`SentinelState`: the agreed primary, stale entries, and the replica that a Sentinel would promote. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Steps contain no passwords; the executor supplies them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import ClassVar
 

@@ -11,8 +11,6 @@ A replica starts with priority 0, and its agent raises it when it may be promote
 until the replica is in sync.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.copies import Copy, is_good

@@ -3,8 +3,6 @@
 The agents use it too, and do not have the `kubernetes` package (ADR 1).
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

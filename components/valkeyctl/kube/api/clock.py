@@ -1,7 +1,5 @@
 """The API server's clock, which decides how long a Pod has run. The deployer's may be wrong by minutes."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime

@@ -1,7 +1,5 @@
 """Connections to one API server: the credentials, the connection pool and the fail-fast state."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

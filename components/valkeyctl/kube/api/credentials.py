@@ -1,7 +1,5 @@
 """Authentication with a token, a token file, a client certificate, a password, an exec plugin or OIDC."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import json

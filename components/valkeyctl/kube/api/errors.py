@@ -1,7 +1,5 @@
 """Errors of the Kubernetes client."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from valkeyctl.dataplane.errors import ValkeyctlError

@@ -5,8 +5,6 @@ the first definition of a name wins, and a relative path is relative to the file
 are ignored.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import os

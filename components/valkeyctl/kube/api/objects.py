@@ -1,7 +1,5 @@
 """Kubernetes objects as JSON: API paths, annotations and timestamps. Importing this module loads no HTTP client."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ An issuer may accept each refresh token only once. The new tokens are therefore 
 it, or the user would be logged out. Agents cannot import this module, because they have neither PyYAML nor certifi.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import ssl
@@ -66,7 +64,7 @@ def remaining_s(token: str) -> float:
     try:
         claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
         return float(claims["exp"]) - time.time()
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return 0.0
 
 

@@ -1,7 +1,5 @@
 """Connection pools with the TLS and proxy settings of a kubeconfig."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from typing import Any

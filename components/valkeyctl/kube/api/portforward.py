@@ -6,8 +6,6 @@ There is no background thread or socket pair, so errors are raised directly in t
 this module, because they do not have websocket-client.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -3,8 +3,6 @@
 Python's `urllib` prefers the lowercase variables, reads the system's settings, and matches `NO_PROXY` differently.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network

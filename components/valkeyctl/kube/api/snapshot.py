@@ -1,7 +1,5 @@
 """The responses that the parts of one read-only command share, so that each object costs one round trip."""
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Generator, Hashable

@@ -4,17 +4,12 @@ The header asks for the same request again, even if it is a write. client-go rep
 (`rest/with_retry.go`).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
-from typing import TypeVar
 
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiThrottledError
-
-T = TypeVar("T")
 
 #: Seconds for which a throttled request is repeated. The API server raises `Retry-After` from 1 to at most 32 seconds.
 THROTTLE_WAIT_S = 120.0
@@ -34,7 +29,7 @@ def retry_after_s(status: int, headers: Mapping[str, str]) -> float | None:
     return max(1.0, float(value))
 
 
-def repeat_while_throttled(send: Callable[[], T], wait_s: float) -> T:
+def repeat_while_throttled[T](send: Callable[[], T], wait_s: float) -> T:
     """Return the result of `send`, which is repeated for up to `wait_s` seconds while it raises ApiThrottledError.
 
     Raises the last ApiThrottledError after that time, and any other error at once.

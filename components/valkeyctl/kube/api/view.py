@@ -5,8 +5,6 @@ error. So the copy is used only for a short time after a list request has return
 with the watch, reads become list requests again.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ after a few minutes, and the next one resumes from the last resourceVersion. If 
 restarts with the object's current state. No event then reports a deletion in between, so `get` is needed too.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import threading

@@ -6,8 +6,6 @@ therefore knows that the holder ran here and is dead, and takes the Lease withou
 This works on Linux, macOS and Windows, and is not misled by reused PIDs or equal host names.
 """
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import json
@@ -69,7 +67,7 @@ def this_process(purpose: str) -> Holder:
 
 
 @contextlib.contextmanager
-def locked_holder(purpose: str) -> Generator[Holder, None, None]:
+def locked_holder(purpose: str) -> Generator[Holder]:
     """Yield this process as a holder whose death during the block is detectable on this machine.
 
     If the lock file cannot be created or locked, the holder works without one. A killed process leaves its file behind.
@@ -98,7 +96,7 @@ def parse_holder(annotation: str | None) -> Holder | None:
 def _user() -> str:
     try:
         return getpass.getuser()
-    except (ImportError, KeyError, OSError):  # A container's UID often has no entry in /etc/passwd.
+    except ImportError, KeyError, OSError:  # A container's UID often has no entry in /etc/passwd.
         return "unknown" if sys.platform == "win32" else str(os.getuid())
 
 

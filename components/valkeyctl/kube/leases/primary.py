@@ -1,7 +1,5 @@
 """The primary Lease, `<instance>-primary`, which names the member that may accept writes (ADR 15)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

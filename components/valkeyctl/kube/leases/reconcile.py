@@ -10,8 +10,6 @@ renewal, stops before its next step and releases the Lease. Agents then leave th
 `RELEASE_REQUEST_TTL_S`.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Generator
@@ -152,7 +150,7 @@ class Lease:
             pause_s = self._timing.heartbeat_s
             try:
                 self._body = self._api.replace(self._path, _renewed(self._body))
-            except (ApiConflictError, ApiNotFoundError):
+            except ApiConflictError, ApiNotFoundError:
                 # Another process annotated, acquired or deleted the Lease. If it is still ours, renew it immediately.
                 if not self._is_still_held():
                     return
@@ -192,7 +190,7 @@ def hold(
     purpose: str,
     timing: LockTiming | None = None,
     operation: Operation = SILENT,
-) -> Generator[Lease, None, None]:
+) -> Generator[Lease]:
     """Hold and renew the instance's Lease for the duration of the block, then release it.
 
     The Lease is acquired immediately if it is absent or released, or if its holder died on this machine. An agent that

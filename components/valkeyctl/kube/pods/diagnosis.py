@@ -1,7 +1,5 @@
 """Diagnosis of stuck Pods: the cause, and how to fix it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The digests of a Pod template and of its containers, in the API's format or in that of Pulumi's SDK. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from hashlib import sha256

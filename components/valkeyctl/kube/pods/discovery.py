@@ -1,14 +1,12 @@
 """Discovery of an instance's members and Sentinels, and of their addresses, from Pods."""
 
-from __future__ import annotations
-
 import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, member_of_host, pod_name
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
@@ -37,10 +35,8 @@ from valkeyctl.kube.pods.workloads import (
     workload_path,
 )
 
-M = TypeVar("M", bound=Member)
 
-
-class PodDiscovery(ABC, Generic[M]):
+class PodDiscovery[M: Member](ABC):
     """Discovery of the Pods of some workloads. Implements the data plane's `EndpointSource`.
 
     A subclass determines how the objects are read and how the members are named. The methods raise KubeError if a
@@ -61,7 +57,7 @@ class PodDiscovery(ABC, Generic[M]):
         """List a collection on behalf of the other methods."""
         return self.api.items(path, query)
 
-    def expire(self) -> None:
+    def expire(self) -> None:  # noqa: B027 - optional for a discovery without a view
         """Make the next reads bypass the watched view, if there is one. Call it before planning a destructive step."""
 
     def evicted_pods(self) -> list[Object]:
@@ -412,7 +408,7 @@ def _sharing(value: Any, other: Any) -> Any:
     if isinstance(value, dict) and isinstance(other, dict):
         return {sys.intern(key): _sharing(item, other.get(key)) for key, item in value.items()}
     if isinstance(value, list) and isinstance(other, list):
-        return [*map(_sharing, value, other), *value[len(other) :]]
+        return [*map(_sharing, value, other, strict=False), *value[len(other) :]]
     return value
 
 

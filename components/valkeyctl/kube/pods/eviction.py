@@ -1,7 +1,5 @@
 """Pod replacement: by eviction, which respects PodDisruptionBudgets, or by direct deletion."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from valkeyctl.dataplane.wait import CLOCK
@@ -30,7 +28,7 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False
     }
     try:
         api.without_throttle_wait().create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
-    except (ApiNotFoundError, ApiConflictError):
+    except ApiNotFoundError, ApiConflictError:
         return ""  # The Pod is gone or has been replaced.
     except ApiThrottledError as error:
         CLOCK.sleep(min(error.retry_after_s, _MAX_RETRY_AFTER_S))

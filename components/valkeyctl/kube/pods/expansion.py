@@ -4,8 +4,6 @@ Source: the fields of `PersistentVolumeClaimStatus` in the Kubernetes API. A dri
 the feature gate `RecoverVolumeExpansionFailure`. Without it, a failing expansion looks like a slow one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

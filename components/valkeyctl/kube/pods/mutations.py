@@ -1,18 +1,14 @@
 """The values of a Pod template that mutating admission may replace in a workload, as GKE Autopilot does. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.field_paths import FieldPath
-
-T = TypeVar("T")
 
 
 class MutableField(NamedTuple):
@@ -41,7 +37,7 @@ def mutable_fields(workload: str, template: Mapping[str, Any]) -> Iterator[Mutab
             yield MutableField(f"{'/'.join((workload, *path))}={parent[path[-1]]}", path, parent)
 
 
-def with_mutations(workload: str, template: T, mutations: Mapping[str, Any] | None) -> T:
+def with_mutations[T](workload: str, template: T, mutations: Mapping[str, Any] | None) -> T:
     """Return `template` with the values in `mutations`, which maps the key of a field to its admitted value."""
     if not mutations:
         return template

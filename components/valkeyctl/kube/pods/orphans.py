@@ -3,8 +3,6 @@
 They keep running with their data. They are neither treated as members nor deleted until their StatefulSet is back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """The placement of an instance's Pods on Kubernetes nodes and in zones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

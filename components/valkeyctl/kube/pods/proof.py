@@ -4,8 +4,6 @@
 it with `find_untried`. Only `write_proof` sends a request.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -153,7 +151,7 @@ def stored_proof(workload: Object) -> Proof | None:
     """Return the record of a workload, or None if it is missing or invalid."""
     try:
         return decode(Proof, json.loads(annotation_of(workload, PROOF_ANNOTATION)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

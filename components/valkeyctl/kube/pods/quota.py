@@ -3,8 +3,6 @@
 The rules are those of https://kubernetes.io/docs/concepts/policy/resource-quotas/. Only `read_quotas` sends a request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fractions import Fraction

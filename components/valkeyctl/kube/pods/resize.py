@@ -3,8 +3,6 @@
 Functions that take an `Api` are idempotent, and raise KubeError if a request fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from enum import Enum, auto
@@ -104,7 +102,7 @@ def patch_metadata(api: Api, pod: PodState, metadata: Object) -> None:
     with suppress(ApiNotFoundError):
         try:
             api.merge(_path(pod), {"metadata": {**metadata, "uid": pod.uid}})
-        except (ApiConflictError, ApiInvalidError):
+        except ApiConflictError, ApiInvalidError:
             if api.get(_path(pod))["metadata"]["uid"] == pod.uid:
                 raise
 

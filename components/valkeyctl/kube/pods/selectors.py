@@ -1,7 +1,5 @@
 """The evaluation of Kubernetes label selectors, also for Pods that do not exist yet. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ The revision of a server Pod is `<base>+<size>`. Pods with the same base differ 
 the other (ADR 33). Sentinels have a revision without a base.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from copy import deepcopy

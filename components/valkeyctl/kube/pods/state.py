@@ -1,7 +1,5 @@
 """The state of an instance's Pods according to Kubernetes, and the reason why one is not running."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +22,7 @@ from valkeyctl.kube.labels import (
     ZONE_LABEL,
     WorkloadKind,
 )
-from valkeyctl.kube.pods.discovery import M, MemberDiscovery, PodDiscovery, is_ready, is_server_running, server_variable
+from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery, is_ready, is_server_running, server_variable
 from valkeyctl.kube.pods.size import spec_memory_limit
 from valkeyctl.kube.pods.uptime import crashed_containers, last_exit
 from valkeyctl.kube.pods.volumes import claim_name
@@ -227,7 +225,7 @@ class PodState:
         return self.reason in STUCK_REASONS
 
 
-def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[PodState]:
+def read_pod_states[M: Member](discovery: PodDiscovery[M], members: Iterable[M]) -> list[PodState]:
     """Read the Pod state of each member or Sentinel, in the given order. Raises KubeError if a request fails."""
     pods = {discovery.member_of(pod): pod for pod in discovery.pods()}
     # After the Pods, because a Pod that is newer than the copy of its workload would count as outdated.
@@ -409,7 +407,7 @@ def _image_of(pod: Object, container: str) -> str:
     return next((str(entry.get("image") or "") for entry in containers if entry.get("name") == container), "")
 
 
-def _absent(
+def _absent[M: Member](
     discovery: PodDiscovery[M], member: M, desired_members: Sequence[M], kind: WorkloadKind, workload: Object | None
 ) -> PodState:
     """Return the state of a member without a Pod. `workload` is None if the member's workload does not exist."""

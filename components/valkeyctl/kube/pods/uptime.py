@@ -3,8 +3,6 @@
 `now` is the API server's time.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from valkeyctl.kube.api.objects import Object, age_s, condition_of, terminating

@@ -3,8 +3,6 @@
 Functions that take an `Api` raise KubeError if a request fails.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

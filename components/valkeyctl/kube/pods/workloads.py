@@ -5,8 +5,6 @@ This module holds what differs between the two kinds, so that discovery, rollout
 Pod's name only under a StatefulSet. Functions that take an `Api` raise KubeError if a request fails.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence

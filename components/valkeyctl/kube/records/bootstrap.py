@@ -1,7 +1,5 @@
 """The progress of a bootstrap, which the status ConfigMap stores (ADR 29)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """The records in the status with which the agents detect and report a loss of data (ADR 8)."""
 
-from __future__ import annotations
-
 import datetime
 from dataclasses import dataclass, field
 

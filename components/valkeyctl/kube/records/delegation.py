@@ -4,8 +4,6 @@ The request is signed with the password of `_operator`, whose holder could send 
 reading of the Pod's own clock, so a replayed or long-delayed request is refused without comparing two machines' clocks.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -10,13 +10,11 @@ The record contains no secrets, and no consent that applies to a single run (`al
 the API raise KubeError if a request fails, and those that write are idempotent.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout
 from valkeyctl.dataplane.errors import InvalidSlotsError
@@ -46,7 +44,6 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
-StateT = TypeVar("StateT", bound="CommonState")
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.
 SecretReference = Mapping[str, str | None]
@@ -450,7 +447,7 @@ def _wrong_topology(state: DesiredState, expected: str) -> DesiredStateError:
     )
 
 
-def _copy_as(kind: type[StateT], state: CommonState, **changes: object) -> StateT:
+def _copy_as[StateT: CommonState](kind: type[StateT], state: CommonState, **changes: object) -> StateT:
     """Copy the fields of `kind` from `state`. One that is missing or None there gets its default."""
     values = {field.name: getattr(state, field.name, None) for field in fields(kind)} | changes
     present: dict[str, Any] = {name: value for name, value in values.items() if value is not None}
@@ -563,7 +560,7 @@ def published_release(config_map: Object | None) -> str:
 def _document(config_map: Object | None) -> Mapping[str, Any] | None:
     try:
         document = json.loads(((config_map or {}).get("data") or {})[KEY])
-    except (KeyError, ValueError, RecursionError):
+    except KeyError, ValueError, RecursionError:
         return None
     return cast("Mapping[str, Any]", document) if isinstance(document, dict) else None
 

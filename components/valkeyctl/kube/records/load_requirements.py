@@ -1,7 +1,5 @@
 """The record of what a server needs to load an instance's data, which outlives the servers on retained PVCs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ It has a key of its own, because it must reach the Pods of a new instance before
 write the progress of a bootstrap but not this record, so only this one permits a Job to discard data.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from valkeyctl.kube.api.client import Api

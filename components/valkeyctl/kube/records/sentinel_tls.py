@@ -1,7 +1,5 @@
 """The TLS protocols and ciphers of a set of Sentinels, which an annotation of their Pods records. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

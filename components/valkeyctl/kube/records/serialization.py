@@ -6,8 +6,6 @@ type of every value. It supports `str`, `int`, `float`, `bool`, `Literal`, `Enum
 for the messages between them, so it needs no third-party library.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -15,12 +13,10 @@ from dataclasses import MISSING, Field, fields, is_dataclass
 from enum import Enum, EnumType
 from functools import cache, lru_cache
 from types import NoneType, UnionType
-from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Any, Literal, Union, cast, get_args, get_origin, get_type_hints
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
-
-T = TypeVar("T")
 
 #: Field metadata: the JSON key, if it differs from the field's name.
 JSON_KEY = "json_key"
@@ -53,7 +49,7 @@ def encode(value: Any, *, nulls: bool = False) -> Any:
     return value.value if isinstance(value, Enum) else value
 
 
-def decode(kind: type[T], value: object) -> T:
+def decode[T](kind: type[T], value: object) -> T:
     """Convert a JSON value to the type `kind`.
 
     A missing key and null both select a field's default. Unknown keys are ignored, so that an agent can read what a

@@ -1,7 +1,5 @@
 """What an instance that replicates a source has of that source's data. The status ConfigMap stores it (ADR 27)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from valkeyctl.kube.records.serialization import JSON_KEY

@@ -5,8 +5,6 @@ the whole instance is being destroyed. Only `pulumi up` and the agents write it.
 from which readers take nothing but the records of backups and the progress of a requested bootstrap.
 """
 
-from __future__ import annotations
-
 import datetime
 import json
 import re
@@ -14,7 +12,6 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -53,8 +50,6 @@ _CONTENTS_KEY = re.compile(r"contents\.s([0-9]+)")
 ORIGINAL_STATUS: Mapping[str, str] = {"original": "true"}
 #: The keys that the Jobs report in their own ConfigMap.
 _BACKUP_KEYS = ("lastBackup", "heldBackups", "lastVerification")
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -577,11 +572,11 @@ def _job_path(namespace: str, instance: str) -> str:
     return path_of("v1", "configmaps", namespace, job_status_name(instance))
 
 
-def _load(data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
+def _load[T](data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
     """Decode the JSON under `key`. Returns None if it is missing, is not JSON, or does not have the type `kind`."""
     try:
         return decode(kind, json.loads(data[key]))
-    except (KeyError, ValueError, RecursionError):
+    except KeyError, ValueError, RecursionError:
         return None
 
 

@@ -1,7 +1,5 @@
 """The volumes that a spec or a claim template asks for. Importing this module loads no HTTP client."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `BlockedPrimaryFence` of a cluster, and its rules."""
 
-from __future__ import annotations
-
 import math
 
 from valkeyctl.agent.failover.blocked import BlockedPrimaryFence

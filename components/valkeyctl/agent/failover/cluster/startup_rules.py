@@ -15,8 +15,6 @@ node instead, as if it had lost `nodes.conf` too, and the planner then waits for
 ADR 12 gives the rationale.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum

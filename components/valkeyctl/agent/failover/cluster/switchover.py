@@ -1,7 +1,5 @@
 """The shutdown of a cluster's primary."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The thread that promotes the local replica when `takeover_rules.decide_takeover` decides so."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Mapping

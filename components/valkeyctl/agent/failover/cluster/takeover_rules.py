@@ -9,8 +9,6 @@ makes a takeover safe. No replica acts without it, unless the primary's Pod repo
 Every replica applies the same rules to the same statuses, so all choose the same candidate without coordination.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

@@ -11,8 +11,6 @@ address matches its primary. It gets the real ones as soon as the ID matches. It
 can still resume with a partial sync or be elected.
 """
 
-from __future__ import annotations
-
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import MalformedReplyError
@@ -62,7 +60,7 @@ class UpstreamVerifier:
         """Return whether a server with this node table would replicate from the expected node, or not at all."""
         try:
             table = node_table(nodes_conf)
-        except (ValueError, IndexError, KeyError):
+        except ValueError, IndexError, KeyError:
             return True  # a new node, or a corrupt table that prevents the start and is reported there
         me = table.myself
         primary = table.peers.get(table.myself.primary_id)
@@ -85,7 +83,7 @@ class UpstreamVerifier:
         try:
             with self._local.connect_to(address, port) as link:
                 return link.execute(("CLUSTER", "MYID"))[0] == node_id.encode()
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             return False
 
     def _set_blocked(self, *, isolated: bool) -> None:

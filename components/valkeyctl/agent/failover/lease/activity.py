@@ -5,8 +5,6 @@ The counts are those of `INFO commandstats`: https://valkey.io/commands/info/. T
 a transaction, but neither expiry nor eviction. Rejected calls do not count, because their client was not served.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field, replace
 

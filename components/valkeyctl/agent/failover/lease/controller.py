@@ -1,7 +1,5 @@
 """The HA loop of Lease failover: observes, evaluates the rules and runs the resulting action."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import replace
@@ -376,7 +374,7 @@ class LeaseController(Routing):
         try:
             with closing(self._peers.connect_to(upstream, PROBE_TIMEOUT_S)) as link:
                 info = info_fields(link.execute(INFO)[0])
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             return {}
         return {upstream: LeaseSection(upstream, "", phase=str(ServerPhase.SERVING), info=shared_info(info))}
 
@@ -525,7 +523,7 @@ class LeaseController(Routing):
         try:
             with closing(self._local.connect()) as link:
                 server = ServerInfo(info_fields(link.execute(INFO_WITH_COMMANDS)[0]))
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             return False
         return activity.is_unchanged_in(server)
 

@@ -1,7 +1,5 @@
 """Fencing of the local server: deadlines, the watchdog file, persistent state, promotion and demotion (ADR 15)."""
 
-from __future__ import annotations
-
 import json
 import math
 import os
@@ -243,7 +241,7 @@ def _new_token() -> str:
 def _read(path: Path) -> dict[str, Any]:
     try:
         saved = json.loads(path.read_text())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return {}
     return saved if isinstance(saved, dict) else {}
 

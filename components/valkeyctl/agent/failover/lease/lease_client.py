@@ -3,8 +3,6 @@
 No other part of Lease failover waits for the API server, so deadlines are enforced even when it does not respond.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -227,7 +225,7 @@ class LeaseClient:
             counters.LEASE_RENEWALS.inc()
         try:
             obj = api.with_timeout(self.timing.write_timeout_s).replace(self._path, write.body)
-        except (ApiConflictError, ApiInvalidError):
+        except ApiConflictError, ApiInvalidError:
             # The Lease was modified, deleted or recreated since it was read.
             if write.is_renewal:
                 counters.LEASE_RENEWAL_ERRORS.inc()

@@ -1,7 +1,5 @@
 """Lease failover as a `FailoverMode`: its threads, its HTTP route and its interface to the rest of the agent."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Mapping

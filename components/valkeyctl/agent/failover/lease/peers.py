@@ -1,7 +1,5 @@
 """Requests from the HA loop to the other members' agents and servers."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection, Mapping
 

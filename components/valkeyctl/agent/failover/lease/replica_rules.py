@@ -5,8 +5,6 @@ the expired Lease. Once that write has succeeded, `as_holder` returns `PromoteSe
 with `FencedServer.promote`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The entry point is `decide`. This module has the rules of a primary: renew the L
 other members are in `replica_rules`, which replace a dead primary. ADR 15 gives the safety argument.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE

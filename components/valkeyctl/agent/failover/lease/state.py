@@ -1,11 +1,8 @@
 """Inputs and actions of the Lease failover rules: peer status and the choice of a candidate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import TypeAlias
 
 from valkeyctl.agent.failover.lease.activity import ClientActivity
 from valkeyctl.agent.failover.lease.fencing import (
@@ -106,7 +103,7 @@ def view_of(status: LeaseSection, endpoint: Endpoint) -> ServerView | None:
     """Convert a status to a `ServerView`; return None if the server is not serving or its `INFO` cannot be parsed."""
     try:
         view = server_view(endpoint, status.fields)
-    except (StillLoadingError, ValueError, LookupError):
+    except StillLoadingError, ValueError, LookupError:
         return None
     if status.has_current_data and view.link is not None:
         # The agent knows that this process was a primary or in sync with one, although `INFO` does not show it.
@@ -414,7 +411,7 @@ class SwitchToHolder:
     to: Member
 
 
-Action: TypeAlias = (
+type Action = (
     Idle
     | QueryPeers
     | HoldLease

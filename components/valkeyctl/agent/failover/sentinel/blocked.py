@@ -1,7 +1,5 @@
 """The `BlockedPrimaryFence` of the Sentinel failover mode, and its rules."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Queries to the Sentinels: their addresses, the primary that they report, and stuck failovers."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading

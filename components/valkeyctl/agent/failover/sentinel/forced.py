@@ -6,8 +6,6 @@ The Sentinels would first wait for `down-after-milliseconds`.
 old, so it is sent only once the Sentinel has read the final offsets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

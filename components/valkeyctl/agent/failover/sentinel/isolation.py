@@ -7,8 +7,6 @@ If one Kubernetes node or zone has most Sentinels, its loss would demote a healt
 primary also consults the API server (`tiebreak`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import closing
 

@@ -6,8 +6,6 @@ so. That matters most for a primary that was failed over while it was down or un
 accept writes alongside the new primary for about 10 s.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The replica's side of the tiebreaker: it observes the primary, and applies `tiebreak.decide` (ADR 16)."""
 
-from __future__ import annotations
-
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
 from valkeyctl.agent.failover.sentinel.tiebreak import BlockState, Primary, TiebreakObservation, decide, uses_tiebreaker
 from valkeyctl.agent.local_member import LocalMember

@@ -1,7 +1,5 @@
 """The setup of the Sentinels' reconciler in an agent. Both the reconcile loop and the switchover use it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial

@@ -12,8 +12,6 @@ The rules consult the Sentinels first, then the other agents, then the local dis
   promotes it, with `allowDataLoss`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

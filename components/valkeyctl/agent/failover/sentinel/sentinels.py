@@ -1,7 +1,5 @@
 """The Sentinels of the local member's group: queries to them, and the passwords that they share with it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Collection
@@ -87,7 +85,7 @@ class SentinelSet:
                 with self.connect(address) as link:
                     if not sentinel_client.remove_expired_passwords(link, secret):
                         return False
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             return False
         return True
 
@@ -212,7 +210,7 @@ class SentinelUserSync:
             with self._local.connect() as link:
                 write_acl_file(self._environment)
                 reply = link.execute(("ACL", "LOAD"))[0]
-        except (OSError, MalformedReplyError, ValueError):
+        except OSError, MalformedReplyError, ValueError:
             return False  # A server that is down gets the current passwords when it starts.
         if isinstance(reply, RawErrorReply):
             self._log.warning("sentinels", f"ACL LOAD failed: {reply.text}")

@@ -1,7 +1,5 @@
 """The switchover that an agent starts in the Sentinel failover mode."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from dataclasses import replace

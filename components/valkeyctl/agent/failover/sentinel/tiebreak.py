@@ -8,8 +8,6 @@ a primary loses contact with that node, it cannot determine whether the node is 
   and lose every write since the partition began. `decide` is that rule, and `promotion_block` applies it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping

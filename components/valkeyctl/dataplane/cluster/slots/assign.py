@@ -1,7 +1,5 @@
 """Slot ownership: resolve conflicting claims and assign unowned slots. These rules move no keys."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence, Set
 
 from valkeyctl.dataplane.cluster.shards import ALLOW_DATA_LOSS_HINT, Shard, recovery_hint

@@ -7,8 +7,6 @@ Sizes are estimates: the key count of a slot times the average key size of its s
 therefore causes only a warning.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence

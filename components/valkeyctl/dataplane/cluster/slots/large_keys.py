@@ -5,8 +5,6 @@ migration step therefore passes through `LargeKeyCheck`, which measures its slot
 migrate in bounded batches. A slot with a large key migrates alone, and only if every server has the memory for it.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter

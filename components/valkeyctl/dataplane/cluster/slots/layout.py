@@ -1,7 +1,5 @@
 """Hash slot arithmetic: sets of slots and their assignment to shards."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

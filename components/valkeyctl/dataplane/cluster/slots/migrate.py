@@ -12,13 +12,11 @@ A key-by-key migration has three phases. Each runs on all members in parallel an
    the source's claim, then on the source. The target announces the change to the other nodes.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar, cast
+from typing import cast
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse
@@ -32,7 +30,6 @@ from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint, plura
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
 
 Move = MigrateSlots | MigrateKeys
-AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MigrateKeys")
 Failed = dict[Move, errors.ValkeyctlError]
 
 SEND_TIMEOUT_S = 60.0
@@ -196,7 +193,9 @@ class _MigrationPass:
 
         fan_out(range(LANES), one, max_parallel=LANES, timeout_s=SLOW_COMMAND_TIMEOUT_S, on_timeout=lambda _: None)
 
-    def _group_by(self, moves: Iterable[AnyMove], member: Callable[[AnyMove], Member]) -> dict[Member, list[AnyMove]]:
+    def _group_by[AnyMove: MigrateSlots | MigrateKeys](
+        self, moves: Iterable[AnyMove], member: Callable[[AnyMove], Member]
+    ) -> dict[Member, list[AnyMove]]:
         """Group the migrations that have not failed by the member that `member` selects."""
         grouped: dict[Member, list[AnyMove]] = defaultdict(list)
         for move in moves:
@@ -204,7 +203,7 @@ class _MigrationPass:
                 grouped[member(move)].append(move)
         return grouped
 
-    def _each(
+    def _each[AnyMove: MigrateSlots | MigrateKeys](
         self,
         pool: ConnectionPool,
         by_member: Mapping[Member, Sequence[AnyMove]],

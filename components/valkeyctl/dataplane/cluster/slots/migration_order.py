@@ -14,8 +14,6 @@ A running atomic migration is never canceled, even if it is no longer wanted; it
 A cancellation during the ownership change lets the source accept writes that are then lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 

@@ -6,8 +6,6 @@ has none left. Rolling back is safe only while the target holds no key of the sl
 stops redirecting clients, so the target's key count is final.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 

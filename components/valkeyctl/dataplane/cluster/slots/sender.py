@@ -6,8 +6,6 @@ but the first follows a `CLIENT KILL ID <own> MAXAGE <seconds>`: once the pipeli
 connection and discards the remaining commands. That also works after this process was killed.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque
