@@ -67,6 +67,7 @@ Namespace = Annotated[
 Context = Annotated[str | None, typer.Option(description="The kubeconfig context. Default: the current context.")]
 Kubeconfig = Annotated[str | None, typer.Option(description="Path to the kubeconfig file. Default: as for kubectl.")]
 Json = Annotated[bool, typer.Option("--json", description="Print JSON instead of text and tables.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", description="Do not ask for confirmation.")]
 Transport = Annotated[
     Literal["portForward", "direct"],
     typer.Option(description="How to connect to the servers. Use direct inside the Kubernetes cluster."),
