@@ -33,6 +33,7 @@ from valkeyctl.kube.leases.holder import Holder
 from valkeyctl.kube.records import desired_state, status
 from valkeyctl.kube.records.delegation import Delegation, DelegationResult
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state, render_desired_state
+from valkeyctl.kube.records.overrides import Overrides
 from valkeyctl.kube.records.serialization import decode, encode
 from valkeyctl.operations.inputs.props import input_keys
 from valkeyctl.operations.steps import teardown
@@ -42,6 +43,7 @@ INSTANCE, TIME, NONCE = "sessions", "2026-11-30T03:00:00.000Z", "0" * 32
 SENDER, RECEIVER = Member(0, 1), Member(0, 0)
 #: Values for the fields that validate more than their type, by field name.
 VALID = {
+    "expires": TIME,
     "file": "shard-0.rdb",
     "hosts": ("sentinel:26379",),
     "instance": INSTANCE,
@@ -150,6 +152,7 @@ FORMATS = {
     "desired state of a cluster": _desired_state(architecture="cluster", replication=None),
     "desired state of a replication group": _desired_state(architecture="failover", shards=1, cluster=None),
     "status": Format(example(status.InstanceStatus), _write_status, lambda data: status.parse_status({"data": data})),
+    "overrides": _record(Overrides),
     "peer status": _peer_messages(PATH, ""),
     "peer Lease exchange": _peer_messages(lease_peers.PATH, lease_peers.TOPIC),
     "primary Lease": Format(

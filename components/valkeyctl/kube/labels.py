@@ -108,6 +108,8 @@ CA_KEY = "ca.crt"
 SENTINEL_PASSWORD_KEY = "sentinel.password"  # noqa: S105 - a name
 #: The key of the desired-state ConfigMap that is "true" while a restore locks clients out.
 LOCKOUT_KEY = "lockout"
+#: The key of the desired-state ConfigMap with the record of overrides.
+OVERRIDES_KEY = "overrides.json"
 #: The key of the status ConfigMap with the zones of the Kubernetes nodes. The agents mount it.
 ZONES_KEY = "zones"
 #: The directory in a bootstrap's Pod with the source's password (`PASSWORD_KEY`) and TLS files. Each is optional.

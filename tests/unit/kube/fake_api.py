@@ -22,6 +22,7 @@ from valkeyctl.kube.api.client import READ_TIMEOUT_S
 Object = dict[str, Any]
 Fault = Callable[[str, str], int | float | None]
 
+USERNAME = "on-call"
 DISCOVERY: dict[str, list[tuple[str, str]]] = {
     "v1": [
         ("configmaps", "ConfigMap"),
@@ -322,6 +323,8 @@ class FakeApi:
                 return self._evict(parts.path.removesuffix("/eviction"), body or {})
             if body and parts.path.endswith("/selfsubjectaccessreviews"):
                 return 201, {"status": {"allowed": body["spec"]["resourceAttributes"]["verb"] not in self.denied_verbs}}
+            if parts.path.endswith("/selfsubjectreviews"):
+                return 201, {"status": {"userInfo": {"username": USERNAME}}}
             created = self._create_by_name(method, parts.path, query, body or {})
             return created or self._discover(parts.path) or self._dispatch(method, parts.path, query, body)
 

@@ -216,6 +216,11 @@ class Api:
         review = {"spec": {"resourceAttributes": attributes}}
         return bool(self.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review)["status"]["allowed"])
 
+    def username(self) -> str:
+        """Return the name under which the API server knows this user. Needs no RBAC rule, and stores nothing."""
+        review = self.create("/apis/authentication.k8s.io/v1/selfsubjectreviews", {})
+        return str(review["status"]["userInfo"]["username"])
+
     def replace(self, path: str, body: Object) -> Object:
         """Replace an object. Raises ApiConflictError if `body` has an outdated `metadata.resourceVersion`."""
         return self._send("PUT", path, body)
