@@ -9,13 +9,14 @@ from pathlib import Path
 import pytest
 import valkey
 
-from tests.agent.config_sync_env import NAMESPACE, ROTATION, SyncEnv, SyncPod
+from tests.agent.config_sync_env import CONFIG_MAPS, NAMESPACE, ROTATION, SyncEnv, SyncPod
 from tests.dataplane.servers import PORT, VERSIONS
 from tests.support.passwords import SYSTEM_PASSWORDS
 from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components.config.versions import image_of
 from valkeyctl.agent.config.live import MIN_REPLICAS
+from valkeyctl.agent.files import DEFAULTS, LIVE, AppliedConfig
 from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.kube.labels import MEMORY_LIMIT_FILE
 from valkeyctl.kube.records.desired_state import KEY
@@ -45,6 +46,26 @@ def test_changed_setting_is_applied_live_and_removed_one_is_reset(env: SyncEnv) 
     assert process.poll() is None, "the server must not restart"
     pod.restart()
     assert (pod.config_get(POLICY), pod.config_get("slowlog-max-len")) == ("volatile-ttl", "128")
+
+
+@pytest.mark.core
+def test_directive_that_the_server_does_not_list_is_named_and_blocks_no_other(env: SyncEnv) -> None:
+    env.start({POLICY: "allkeys-lru"})
+    pod = env.pod
+    env.write_config_map({POLICY: "noeviction"}, raw={"dynamic-hz": "no"})
+    eventually(lambda: "postponed dynamic-hz" in env.logs, lambda: env.logs)
+    assert pod.config_get(POLICY) == "noeviction"
+
+    # A Pod that has started with the directive in its file. Once the spec drops it, there is no default to restore.
+    applied = AppliedConfig(pod.environment.run)
+    applied.write_live(f'{applied.live}dynamic-hz "no"\n')
+    env.data = {
+        LIVE: env.data[LIVE].replace('dynamic-hz "no"\n', "").replace("noeviction", "volatile-ttl"),
+        DEFAULTS: json.dumps({"dynamic-hz": "yes"}),
+    }
+    env.fake.put(f"{CONFIG_MAPS}/sessions-config", {"metadata": {}, "data": env.data})
+    eventually(lambda: pod.config_get(POLICY) == "volatile-ttl", lambda: env.logs)
+    assert not env.events()
 
 
 @pytest.mark.core

@@ -14,11 +14,11 @@ from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, mod
 
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
+from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES
 from valkeyctl.kube import labels
 from valkeyctl.providers import Connection
 
 from ..config import validate
-from ..config.reserved import OBSOLETE_DIRECTIVES
 from ..config.validate import MIN_AGENT_MEMORY, Config
 from ..config.versions import (
     DEFAULT_VERSION,

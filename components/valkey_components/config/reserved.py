@@ -141,17 +141,6 @@ def fixed_values(*, cluster: bool, tls: bool) -> dict[str, str]:
     return {**_FIXED_VALUES, **transport, **topology}
 
 
-#: Directives of earlier versions that a server accepts and ignores, unless it still lists them in `CONFIG GET`.
-OBSOLETE_DIRECTIVES = (
-    "dynamic-hz",
-    "events-per-io-thread",
-    "io-threads-do-reads",
-    "list-max-ziplist-entries",
-    "list-max-ziplist-value",
-    "lua-replicate-commands",
-    "sanitize-dump-payload",
-)
-
 #: Valid directives that `CONFIG GET` does not list. They are candidates for spelling suggestions.
 UNLISTED_DIRECTIVES = ("include", "loadmodule", "rename-command", "user")
 

@@ -7,10 +7,11 @@ from typing import Annotated
 from pydantic import AfterValidator, PlainValidator
 
 from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
+from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES
 
 from ..args.modules import CREDENTIAL, CREDENTIAL_REASON, config_text
 from ..args.validation import Problem, did_you_mean, fail, memory_bytes, raise_problems
-from .reserved import OBSOLETE_DIRECTIVES, UNLISTED_DIRECTIVES, fixed_values, reserved_reason
+from .reserved import UNLISTED_DIRECTIVES, fixed_values, reserved_reason
 from .versions import RELEASES, SUPPORTED, catalog_of, is_newer_than_catalog, minor_version_of
 
 #: Minimum memory limit of a server. It covers the backlog and a few clients, without any keys.

@@ -18,6 +18,16 @@ ZONE_DIRECTIVE = "availability-zone"
 ZONE_MIN_VERSION: tuple[int, int] = (8, 1)
 #: The directive that an agent keeps at `no` while its server has never had the data.
 STALE_READS_DIRECTIVE = "replica-serve-stale-data"
+#: Directives of earlier versions that a server accepts and ignores, unless it still lists them in `CONFIG GET`.
+OBSOLETE_DIRECTIVES = (
+    "dynamic-hz",
+    "events-per-io-thread",
+    "io-threads-do-reads",
+    "list-max-ziplist-entries",
+    "list-max-ziplist-value",
+    "lua-replicate-commands",
+    "sanitize-dump-payload",
+)
 #: The event classes that `A` stands for in `notify-keyspace-events`.
 _ALL_EVENTS = "g$lshzxetd"
 _LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')

@@ -110,6 +110,18 @@ def test_verification_waits_for_agent_to_apply_config(env: UpdateEnv, monkeypatc
     assert "hz on s0-1 is '50', expected '10'" in env.lines[0]
 
 
+def test_directive_that_a_patch_release_has_dropped_is_one_warning(
+    env: UpdateEnv, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(DESIRED_CONFIG, "dynamic-hz", "no")
+    (warning,) = env.check()
+    assert warning.startswith("dynamic-hz has no effect")
+    assert not env.lines, "there is nothing to wait for"
+    monkeypatch.setitem(DESIRED_CONFIG, "no-such-directive", "no")
+    with pytest.raises(ConfigMismatchError, match="no-such-directive on s0-0 is not reported"):
+        env.check()
+
+
 def test_pod_with_less_memory_than_the_spec_needs_the_directives_for_its_own_limit(env: UpdateEnv) -> None:
     with_memory_limit(env.fake.objects[f"{PODS}/sessions-{SECOND}"], spec=None, actual="128Mi")
     directives = MemoryBudget.crowded(128 * MIB).directives()

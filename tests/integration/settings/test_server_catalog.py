@@ -15,7 +15,6 @@ from tests.support.specs import IN_MEMORY
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import base_file, live_file, settings_input
 from valkey_components.config.reserved import (
-    OBSOLETE_DIRECTIVES,
     RESERVED,
     UNLISTED_DIRECTIVES,
     fixed_values,
@@ -23,7 +22,7 @@ from valkey_components.config.reserved import (
 )
 from valkey_components.config.validate import ALIASES, canonical, value_problem
 from valkey_components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
-from valkeyctl.dataplane.settings import changed_settings, directive, read_directives
+from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES, changed_settings, directive, read_directives
 
 pytestmark = pytest.mark.core
 

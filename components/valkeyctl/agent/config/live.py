@@ -66,7 +66,7 @@ def desired_config(
     *,
     memory_limit: int | None = None,
     new_memory_limit: int = 0,
-    too_new: Collection[str] = (),
+    unsupported: Collection[str] = (),
     in_sync: float = math.inf,
     awaits_volume: bool = False,
 ) -> DesiredConfig:
@@ -81,7 +81,7 @@ def desired_config(
         memory_limit: The server's memory limit in bytes, from this Pod's template or last resize, or None.
         new_memory_limit: The memory limit of a new Pod. If it is larger, directives that need more memory are
             postponed.
-        too_new: The directives to postpone until the Pod has a newer server.
+        unsupported: The directives to postpone until the Pod has another version of the server.
         in_sync: The result of `count_in_sync_replicas`. An increase of `min-replicas-to-write` is postponed until
             enough replicas are in sync, because the primary would refuse all writes meanwhile.
         awaits_volume: Whether only a new Pod has a PVC. Otherwise every member would fork at once, and fill the disk of
@@ -93,9 +93,9 @@ def desired_config(
     without_default = tuple(sorted(name for name in before if name not in desired and name not in defaults))
     settings = {**removed, **desired}
     postponed = {
-        name: f"{value!r} needs a newer server version; it applies when the Pod is replaced"
+        name: f"this server's version does not support {value!r}; it applies in a Pod whose version does"
         for name, value in desired.items()
-        if name in too_new
+        if name in unsupported
     }
     for name in ("appendonly", "save") if awaits_volume else ():
         if desired.get(name) != before.get(name):
@@ -150,6 +150,16 @@ def config_get(link: ServerConnection, names: Collection[str]) -> dict[str, str]
     if isinstance(reply, RawErrorReply):
         raise ConfigSetError(reply.text)
     return parse_config_get(list(reply)) if isinstance(reply, list) else {}
+
+
+def listed_settings(link: ServerConnection, settings: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings whose directives the server lists. Raises as `config_get`.
+
+    A patch release can drop a directive, such as `sanitize-dump-payload`. The server then still accepts it in a file,
+    but rejects every `CONFIG SET` that contains it.
+    """
+    listed = config_get(link, settings)
+    return {name: value for name, value in settings.items() if name in listed}
 
 
 def config_set(link: ServerConnection, settings: Mapping[str, str]) -> dict[str, str]:

@@ -23,6 +23,7 @@ from valkeyctl.agent.config.live import (
     config_set,
     count_in_sync_replicas,
     desired_config,
+    listed_settings,
     unsupported_directives,
     version_of,
 )
@@ -241,18 +242,20 @@ class ConfigSync:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
         data = self._config_map or {}
         new_memory_limit = int(data.get(MEMORY) or 0)
+        settings = read_directives(data[LIVE])
+        too_new = unsupported_directives(version_of(link), _parse_string_map(data.get(NEWER, "")))
         desired = desired_config(
             data[LIVE],
             self._applied.live,
             _parse_string_map(data.get(DEFAULTS, "")),
             memory_limit=self._memory_limit,
             new_memory_limit=new_memory_limit,
-            too_new=unsupported_directives(version_of(link), _parse_string_map(data.get(NEWER, ""))),
+            unsupported=too_new | (settings.keys() - listed_settings(link, settings).keys()),
             in_sync=in_sync,
             awaits_volume=VOLUME in data and not self._environment.has_volume,
         )
         try:
-            changed = config_set(link, self._applied.fit(desired.settings))
+            changed = config_set(link, listed_settings(link, self._applied.fit(desired.settings)))
         except ConfigSetError as error:
             self._tried = data
             self._awaited_replicas = 0
@@ -288,8 +291,8 @@ class ConfigSync:
         A server that has just `started` is corrected at once, since it may have been started with a different
         `appendonly` (see `datadir.loads_aof`). So is one whose container was resized.
         """
-        applied = self._applied.fit(read_directives(self._applied.live))
         try:
+            applied = listed_settings(link, self._applied.fit(read_directives(self._applied.live)))
             if started or self._drifted:
                 changed = config_set(link, applied)
                 self._drifted = False

@@ -58,12 +58,12 @@ def test_persistence_is_postponed_in_a_pod_without_a_volume() -> None:
 )
 def test_settings_for_newer_version_are_postponed_others_applied(before: str, retained: dict[str, str]) -> None:
     text = 'timeout "5"\nshutdown-on-sigterm "failover"\nsave 60 1\n'
-    result = desired_config(text, before, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
+    result = desired_config(text, before, DEFAULTS, unsupported={"shutdown-on-sigterm", "save"})
     assert result.settings == {"timeout": "5", **retained, **({"hz": "10"} if "hz" in before else {})}
     assert set(result.postponed) == {"shutdown-on-sigterm", "save"}
     assert read_directives(result.text) == {"timeout": "5", **retained}, "the old server must be able to restart"
     assert result.text.endswith("\n")
-    again = desired_config(text, result.text, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
+    again = desired_config(text, result.text, DEFAULTS, unsupported={"shutdown-on-sigterm", "save"})
     assert (again.settings, again.text) == ({"timeout": "5", **retained}, result.text)
 
 

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.settings import STALE_READS_DIRECTIVE, changed_settings, parse_config_get
+from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES, STALE_READS_DIRECTIVE, changed_settings, parse_config_get
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
@@ -44,32 +44,38 @@ class Difference:
     """A directive or user that differs on one member. `text` names both.
 
     `is_capped` is whether it is a `maxmemory` that the member's agent may have lowered because of fragmentation.
+    `is_obsolete` is whether the member's patch release has dropped the directive, so that no agent can apply it.
     """
 
     member: Member
     text: str
     is_capped: bool = False
+    is_obsolete: bool = False
 
 
 def verify_config(session: AnySession, deadline: Deadline, operation: Operation, *, locked: bool = False) -> list[str]:
     """Wait until every member has the desired live directives and users. Leaves the servers unchanged.
 
-    Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline`. Returns one warning for each
-    mismatch that remains on an outdated Pod or `is_capped`. Raises ConfigMismatchError for any other mismatch,
-    KubeError, or the errors of `operation`. While a restore has `locked` clients out, all users must be disabled.
+    Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline`. Returns one warning for each obsolete
+    directive, and for each mismatch that remains on an outdated Pod or `is_capped`. Raises ConfigMismatchError for any
+    other mismatch, KubeError, or the errors of `operation`. While a restore has `locked` clients out, all users must be
+    disabled.
     """
     if not session.desired.live_settings and not session.desired.users:
         return []
     diffs: list[Difference] = []
+    obsolete: list[str] = []
     poll = Poll("the agents to apply the config", min(VERIFY_TIMEOUT_S, deadline.remaining_s), POLL_S, operation)
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
         for _ in poll:
-            diffs = [*_setting_differences(session, pool), *_user_differences(session, pool, locked=locked)]
+            found = [*_setting_differences(session, pool), *_user_differences(session, pool, locked=locked)]
+            obsolete = sorted({diff.text for diff in found if diff.is_obsolete})
+            diffs = [diff for diff in found if not diff.is_obsolete]
             if not diffs:
-                return []
+                return obsolete
             pods = pluralize(len({diff.member for diff in diffs}), "Pod")
             poll.description = f"the agents to apply the config in {pods}: {diffs[0].text}"
-    return _report_mismatches(session, diffs)
+    return [*obsolete, *_report_mismatches(session, diffs)]
 
 
 def _query[T](
@@ -99,6 +105,10 @@ def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Diff
         for name, value in changed_settings(limit.fit(session.desired.live_settings), actual).items():
             if name == STALE_READS_DIRECTIVE and actual.get(name) == "no":
                 continue  # The agent keeps it off on a member without data, such as a cluster node without slots.
+            if name in OBSOLETE_DIRECTIVES and name not in actual:
+                text = f"{name} has no effect, because this release of Valkey has dropped it; delete it from `config`"
+                mismatches.append(Difference(member, text, is_obsolete=True))
+                continue
             found = repr(actual[name]) if name in actual else "not reported"
             capped = name == MAXMEMORY and bool(limit.actual) and is_lower(int(actual.get(name, 0)), int(value))
             mismatches.append(Difference(member, f"{name} on {member} is {found}, expected {value!r}", capped))
