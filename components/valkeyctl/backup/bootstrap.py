@@ -21,6 +21,7 @@ from valkeyctl.dataplane.model import CLIENT_PORT, Address, Endpoint, Member
 from valkeyctl.kube.labels import SOURCE_SECRETS_DIR
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.records.status import read_status, write_bootstrap_progress
 
 _RUN_UP = "Run `pulumi up`, which starts this Job."
@@ -145,7 +146,15 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
         record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")
         write_bootstrap_progress(*job.scope, record)
 
-    keys, warnings = restore(origin_of(job, args), instance_of(job, args), job.report, record_start)
-    record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=tuple(warnings))
+    copy = restore(origin_of(job, args), instance_of(job, args), job.report, record_start)
+    record = replace(
+        record, state=BootstrapState.VERIFIED, keys=copy.keys, warnings=tuple(copy.warnings), positions=copy.positions
+    )
     write_bootstrap_progress(*job.scope, record)
-    return {"backup": record.backup, "creator": creator, "copiedKeys": keys, "warnings": warnings}
+    return {
+        "backup": record.backup,
+        "creator": creator,
+        "copiedKeys": copy.keys,
+        "warnings": copy.warnings,
+        "positions": encode(copy.positions),
+    }

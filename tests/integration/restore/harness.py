@@ -275,10 +275,8 @@ class Outcome:
 
 
 def _restore_without_record(job: Job, args: Namespace) -> dict[str, object]:
-    keys, warnings = restore(
-        bootstrap.origin_of(job, args), bootstrap.instance_of(job, args), job.report, lambda _: None
-    )
-    return {"copiedKeys": keys, "warnings": warnings}
+    copy = restore(bootstrap.origin_of(job, args), bootstrap.instance_of(job, args), job.report, lambda _: None)
+    return {"copiedKeys": copy.keys, "warnings": copy.warnings}
 
 
 @dataclass

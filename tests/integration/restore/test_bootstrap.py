@@ -9,7 +9,7 @@ import io
 import json
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -37,6 +37,7 @@ from tests.integration.restore.harness import (
 )
 from tests.support.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
 from tests.support.specs import IN_MEMORY
+from tests.support.timeouts import wait_until
 from tests.unit.kube.fake_api import FakeApi, Object
 from valkey_components import ReplicaArgs
 from valkey_components.manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input
@@ -159,7 +160,15 @@ class Stage:
 
 @pytest.fixture
 def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, pod: JobPod, scratch: ScratchServer) -> Iterator[Stage]:
-    with group_env(fake, monkeypatch, 0) as env:
+    with staged(fake, monkeypatch, pod, scratch, replicas=0) as created:
+        yield created
+
+
+@contextmanager
+def staged(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, pod: JobPod, scratch: ScratchServer, replicas: int
+) -> Iterator[Stage]:
+    with group_env(fake, monkeypatch, replicas) as env:
         created = Stage(env, pod, scratch)
         monkeypatch.setattr(lifecycle, "run_job", created.run_job)
         monkeypatch.setattr(lockout, "_disconnect_clients", lambda _: None)
@@ -229,6 +238,41 @@ def test_job_that_outlives_the_update_is_not_repeated(stage: Stage, origin: Serv
     output = capsys.readouterr().err
     assert "in an earlier run" in output
     assert "the origin has no keys" in output
+
+
+@pytest.mark.parametrize("has_replicated", [False, True])
+def test_restore_is_complete_only_if_the_data_survives_a_failover_after_the_count(
+    fake: FakeApi,
+    monkeypatch: pytest.MonkeyPatch,
+    pod: JobPod,
+    scratch: ScratchServer,
+    origin: Servers,
+    *,
+    has_replicated: bool,
+) -> None:
+    with staged(fake, monkeypatch, pod, scratch, replicas=1) as stage:
+        group = stage.env.group
+        replica = group.spec.members[1]
+
+        def fail_over_after_the_job(api: Api, manifest: Object, **_: object) -> Mapping[str, Any]:
+            monkeypatch.setattr(lifecycle, "run_job", stage.run_job)
+            if not has_replicated:
+                group.execute(replica, "REPLICAOF", group.servers[FIRST].address, PORT + 1)
+            result = stage.run_job(api, manifest)
+            group.execute(replica, "REPLICAOF", "NO", "ONE")
+            group.execute(FIRST, "REPLICAOF", group.servers[replica].address, PORT)
+            wait_until(lambda: stage.keys == (FILLED if has_replicated else 0))
+            return result
+
+        monkeypatch.setattr(lifecycle, "run_job", fail_over_after_the_job)
+        stage.declare(source=source_of(origin))
+        if not has_replicated:
+            with pytest.raises(ValkeyctlError, match="must be repeated"):
+                stage.env.create()
+            assert (stage.state, stage.is_locked) == ("Started", True)
+        assert stage.env.create()["phase"] == "Ready"
+        assert [group.execute(member, "DBSIZE") for member in group.spec.members] == [FILLED, FILLED]
+        assert len(stage.jobs) == (1 if has_replicated else 2)
 
 
 def test_interrupted_restore_resumes_with_the_same_backup(

@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -27,10 +28,11 @@ from tests.integration.restore.harness import (
     store_backup,
 )
 from tests.support import example_module
-from tests.support.timeouts import TIMEOUT_S
+from tests.support.timeouts import TIMEOUT_S, wait_until
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.backup.report import EXIT_PERMANENT, Reporter
 from valkeyctl.backup.restore import rdb
+from valkeyctl.backup.restore.counts import Tally
 from valkeyctl.backup.scratch import Scratch
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 
@@ -77,6 +79,66 @@ def test_large_keys_of_all_types_arrive_in_small_commands(pod: JobPod, version: 
         assert target.contents() == origin.contents()
         if has_field_ttls and not shards:
             assert execute(target.first, ("HPEXPIRETIME", "hash", "FIELDS", 1, 5), database=3) == [[FAR_FUTURE_MS]]
+
+
+def stream_state(server: Server) -> object:
+    """Return `XINFO STREAM FULL`, without the times of the consumers and the layout in memory."""
+
+    def relevant(reply: object) -> object:
+        if not isinstance(reply, list):
+            return reply
+        ignored = (b"seen-time", b"active-time", b"radix-tree-keys", b"radix-tree-nodes")
+        return [relevant(item) for name, item in zip([None, *reply], reply, strict=False) if name not in ignored]
+
+    return relevant(execute(server, ("XINFO", "STREAM", "stream", "FULL", "COUNT", 0))[0])
+
+
+@pytest.mark.parametrize("version", [NEWEST, pytest.param("8.1", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("deleted", [(), ("7-0", "31-0", "60-0")], ids=["trimmed", "trimmed and deleted"])
+def test_large_stream_keeps_the_pending_entries_of_deleted_messages(
+    pod: JobPod, version: str, deleted: tuple[str, ...]
+) -> None:
+    def read(group: str, consumer: str, count: int) -> Command:
+        return "XREADGROUP", "GROUP", group, consumer, "COUNT", count, "STREAMS", "stream", ">"
+
+    limits = {"maxmemory": "64mb", "client-query-buffer-limit": "1mb"}
+    with running(version) as origin, running(version, 0, 1, **limits) as target, scratch_server(version) as scratch:
+        origin.write(
+            *(("XADD", "stream", f"{number}-0", "field", os.urandom(50_000)) for number in range(1, 61)),
+            *(("XGROUP", "CREATE", "stream", group, 0) for group in ("workers", "audit", "unused")),
+            ("XGROUP", "CREATECONSUMER", "stream", "workers", "idle"),
+            *(read("workers", consumer, 10) for consumer in ("b", "a", "b", "c", "a")),
+            read("audit", "a", 60),
+            ("XTRIM", "stream", "MINID", "3-0"),
+            *(("XDEL", "stream", message) for message in deleted),
+        )
+        store_backup(origin, pod.storage)
+        assert pod.run(*RESTORE, into=target, scratch=scratch).result["copiedKeys"] == 1
+        for server in (target.first, *target.replicas):
+            assert execute(server, ("XPENDING", "stream", "workers"))[0][0] == 50
+            assert stream_state(server) == stream_state(origin.first)
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_hash_whose_last_field_expires_during_the_restore_is_not_missing(
+    pod: JobPod, scratch: ScratchServer, monkeypatch: pytest.MonkeyPatch, *, is_large: bool
+) -> None:
+    note = Tally.note_field_expiry
+
+    def note_and_await_expiry(tally: Tally, database: int, expires_at: int, last_field_expires_at: int) -> None:
+        note(tally, database, expires_at, last_field_expires_at)
+        assert last_field_expires_at == deadline_ms
+        wait_until(lambda: time.time() * 1000 > deadline_ms and target.on_all(("DBSIZE",)) == [0])
+
+    monkeypatch.setattr(Tally, "note_field_expiry", note_and_await_expiry)
+    with running(NEWEST) as origin, running(NEWEST, maxmemory="64mb") as target:
+        fields = {"compressed": "a" * 500, 7: 70_000, "random": os.urandom(2 * MIB if is_large else 100)}
+        origin.write(*(("HSET", "hash " * 20, *field) for field in fields.items()))
+        deadline_ms = int(time.time() * 1000) + 5000
+        origin.write(("HPEXPIREAT", "hash " * 20, deadline_ms, "FIELDS", 3, *fields))
+        save(origin.first, pod.storage / "dump.rdb")
+        assert pod.run("restore", "--rdb", "dump.rdb", into=target, scratch=scratch).result["copiedKeys"] == 1
+        assert info(target.first)["expired_fields"] == "3"
 
 
 @pytest.mark.parametrize(

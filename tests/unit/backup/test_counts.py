@@ -17,6 +17,7 @@ def server(
     return {
         f"db{database}": counts,
         "evicted_keys": str(evicted),
+        "maxmemory_policy": "allkeys-lru",
         "rdb_changes_since_last_save": str(fields.get("changes", 0)),
         "server_time_usec": str((START_MS + minutes * MINUTE_MS) * 1000),
     }
@@ -59,8 +60,44 @@ def test_only_evictions_during_the_copy_count() -> None:
     assert "evicted 2 keys" in warning
 
 
-def test_hashes_whose_fields_expire_may_disappear() -> None:
-    assert copied(source_before=server(4, 2, hashes=1)).verify([server(0, 0)], [server(2, 2)]) == []
+def test_volatile_policy_explains_only_missing_keys_with_a_ttl() -> None:
+    policy = {"maxmemory_policy": "volatile-lru"}
+    assert copied().verify([server(0, 0)], [{**server(3, 0, evicted=2), **policy}])
+    with pytest.raises(ValkeyctlError, match="lacks 2 of the 5 keys"):
+        copied().verify([server(0, 0)], [{**server(1, 2, evicted=2), **policy}])
+
+
+def with_hash(database: int, *field_minutes: int | None, expires_at: int = 0) -> Tally:
+    """Return `copied` with a hash whose fields expire after the given minutes, or never."""
+    times = [-1 if minutes is None else START_MS + minutes * MINUTE_MS for minutes in field_minutes]
+    fields = b"".join(b"\x01f\xc0\x07" + time.to_bytes(8, "little", signed=True) for time in times)
+    batch = [(b"hash", expires_at, bytes([22, len(times)]) + fields)]
+    tally = copied()
+    tally.add(database, batch)
+    tally.note_payloads(database, batch)
+    return tally
+
+
+@pytest.mark.parametrize("expires_at", [0, START_MS + 60 * MINUTE_MS])
+def test_hash_may_disappear_only_once_all_its_fields_have_expired(expires_at: int) -> None:
+    without_hash = [server(3, 2, minutes=5)]
+    assert with_hash(1, 1, 4, expires_at=expires_at).verify([server(0, 0)], without_hash) == []
+    for fields in ((1, 6), (6, 1), (1, None)):
+        with pytest.raises(ValkeyctlError, match="lacks 1 of the 6 keys"):
+            with_hash(1, *fields, expires_at=expires_at).verify([server(0, 0)], without_hash)
+
+
+@pytest.mark.parametrize(("database", "field_minutes"), [(1, 1), (1, 60), (0, 60)])
+def test_hash_with_field_ttls_excuses_no_other_key(database: int, field_minutes: int) -> None:
+    primaries = [server(2, 2, minutes=5), server(1, 0, database=database, hashes=1)]
+    with pytest.raises(ValkeyctlError, match="lacks 1 of the 6 keys"):
+        with_hash(database, field_minutes).verify([server(0, 0)], primaries)
+
+
+def test_hash_of_the_source_excuses_an_unread_key_only_if_it_has_disappeared() -> None:
+    assert copied(server(3, 2), source_before=server(4, 2, hashes=1)).changed_sources == []
+    with pytest.raises(ValkeyctlError, match="database 0 has 4 keys without a TTL"):
+        copied(source_before=server(4, 2, hashes=1))
 
 
 def test_extra_keys_fail_unless_the_source_was_written() -> None:

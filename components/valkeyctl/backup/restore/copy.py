@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from valkeyctl.backup.connection import UnavailableError
 from valkeyctl.backup.dataset import (
@@ -22,9 +23,23 @@ from valkeyctl.dataplane.cluster.slots.layout import SLOTS
 from valkeyctl.dataplane.info import key_count, server_version
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.replication.model import History, history_of
 
 RETRY_DELAYS_S: Sequence[float] = (1, 4, 10, 15, 15)
 """The seconds before each further attempt. Together they outlast a failover."""
+
+
+@dataclass(frozen=True)
+class Restored:
+    """A verified copy.
+
+    Attributes:
+        positions: The position of each primary in its replication stream when its keys were counted.
+    """
+
+    keys: int
+    warnings: list[str]
+    positions: tuple[History, ...]
 
 
 def not_empty(cause: str) -> PermanentError:
@@ -57,10 +72,8 @@ def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
     return _retrying(attempt, report)
 
 
-def restore(
-    origin: Origin, instance: Instance, report: Reporter, before_write: Callable[[Dataset], None]
-) -> tuple[int, list[str]]:
-    """Replace all keys and functions of the instance with the origin's. Return the verified key count, and warnings.
+def restore(origin: Origin, instance: Instance, report: Reporter, before_write: Callable[[Dataset], None]) -> Restored:
+    """Replace all keys and functions of the instance with the origin's, and verify the key counts on the primaries.
 
     The origin is only read. If a server becomes unavailable, the copy starts over, because a failover can lose writes
     that were already confirmed. After a kill, call this again.
@@ -75,9 +88,7 @@ def restore(
     return _retrying(lambda: _copy(origin, instance, report, before_write), report)
 
 
-def _copy(
-    origin: Origin, instance: Instance, report: Reporter, before_write: Callable[[Dataset], None]
-) -> tuple[int, list[str]]:
+def _copy(origin: Origin, instance: Instance, report: Reporter, before_write: Callable[[Dataset], None]) -> Restored:
     # Loading a file can take longer than the servers keep an idle connection, so each step has its own.
     primaries = instance.discover()
     with instance.connect(primaries) as target:
@@ -103,7 +114,7 @@ def _copy(
     # The key counts would not reveal that a successor lacks the last pieces of a large key.
     if {info["run_id"] for info in after} != {info["run_id"] for info in before}:
         raise UnavailableError("a primary restarted or failed over", remedy="Run `pulumi up` again.")
-    return tally.keys, tally.verify(before, after)
+    return Restored(tally.keys, tally.verify(before, after), tuple(map(history_of, after)))
 
 
 def _retrying[T](attempt: Callable[[], T], report: Reporter) -> T:

@@ -1,21 +1,25 @@
 """The verification of key counts after a copy. Pure.
 
 Equal totals would be the wrong test: keys expire during the copy, the instance may evict some, and clients may write to
-the source. Keys without an expiration time are therefore counted exactly, and the others against a lower bound.
+the source. Keys without an expiration time are therefore counted exactly, and the others against a lower bound. A key
+may be missing only if it can have expired or been evicted, and never in place of a key of another database.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from valkeyctl.backup.dataset import MORE_MEMORY, volatile_hash_count
+from valkeyctl.backup.dataset import MORE_MEMORY
 from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.restore.field_expiry import VOLATILE_HASH, last_field_expiry
 from valkeyctl.backup.restore.reader import Entry, payload_bytes
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import is_database, parse_subfields
 from valkeyctl.dataplane.model import pluralize
 
 Info = Mapping[str, str]
+_Buckets = defaultdict[int, Counter[int]]
+"""For each database, the number of keys by their expiration time in units of `_BUCKET_MS`."""
 
 _BUCKET_MS = 10_000
 _HORIZON_MS = 7 * 86_400_000
@@ -31,17 +35,15 @@ class Keyspace:
     Attributes:
         persistent: The keys without an expiration time.
         expiring: The keys with one, including expired ones that are not deleted yet.
-        volatile_hashes: The number of hashes whose fields expire. Such a key disappears with its last field.
     """
 
     persistent: Counter[int] = field(default_factory=Counter[int])
     expiring: Counter[int] = field(default_factory=Counter[int])
-    volatile_hashes: int = 0
 
     @classmethod
     def of(cls, *servers: Info) -> Keyspace:
         """Add up the `keyspace` sections of servers."""
-        keyspace = cls(volatile_hashes=sum(map(volatile_hash_count, servers)))
+        keyspace = cls()
         for name, value in (item for info in servers for item in info.items() if is_database(item[0])):
             database = int(name.removeprefix("db"))
             counts = parse_subfields(value)
@@ -62,7 +64,6 @@ class Tally:
         keys: Their number.
         size_bytes: The size of their values in transit.
         expired: The number of keys in the origin's files that were omitted, because they had expired.
-        volatile_hashes: How many of the keys may disappear with their last field.
         changed_sources: The names of the servers that may have been written while they were read.
     """
 
@@ -73,9 +74,10 @@ class Tally:
         self.changed_sources: list[str] = []
         self._horizon_ms = now_ms + _HORIZON_MS
         self._persistent = Counter[int]()
-        self._persistent_before_source = 0
-        self._expiry_buckets = defaultdict[int, Counter[int]](Counter)
-        self.volatile_hashes = 0
+        self._persistent_before_source = Counter[int]()
+        self._expiry_buckets: _Buckets = defaultdict(Counter)
+        # The hashes among `_persistent` in which every field has a TTL.
+        self._field_expiry_buckets: _Buckets = defaultdict(Counter)
 
     def add(self, database: int, batch: list[Entry]) -> None:
         """Count a batch of copied keys."""
@@ -86,25 +88,43 @@ class Tally:
         self.keys += len(batch)
         self.size_bytes += payload_bytes(batch)
 
+    def note_payloads(self, database: int, dumped: list[Entry]) -> None:
+        """Find the hashes that can disappear with their last field, among added keys with `DUMP` payloads."""
+        for _, expires_at, payload in dumped:
+            if payload[0] == VOLATILE_HASH:
+                self.note_field_expiry(database, expires_at, last_field_expiry(payload))
+
+    def note_field_expiry(self, database: int, expires_at: int, last_field_expires_at: int) -> None:
+        """Record when an added key with the expiration time `expires_at` loses its last field. 0 means never."""
+        if not last_field_expires_at:
+            return
+        bucket = min(last_field_expires_at, self._horizon_ms) // _BUCKET_MS
+        if not expires_at:
+            self._field_expiry_buckets[database][bucket] += 1
+        elif last_field_expires_at < expires_at:
+            self._expiry_buckets[database][min(expires_at, self._horizon_ms) // _BUCKET_MS] -= 1
+            self._expiry_buckets[database][bucket] += 1
+
     def begin_source(self) -> None:
         """Mark the start of the keys that `finish_source` compares."""
-        self._persistent_before_source = self._persistent.total()
+        self._persistent_before_source = self._persistent.copy()
 
     def finish_source(self, name: str, before: Info, after: Info) -> None:
         """Compare the keys that were added since `begin_source` with their server's `INFO` before and after the copy.
 
         Raises ValkeyctlError if keys of an unchanged server were missed.
         """
-        copied = self._persistent.total() - self._persistent_before_source
-        keyspace = Keyspace.of(before)
-        self.volatile_hashes += max(keyspace.volatile_hashes, Keyspace.of(after).volatile_hashes)
+        copied = self._persistent - self._persistent_before_source
+        # Without any write, a hash disappears when its last field expires.
+        lasting = Keyspace.of(before).persistent & Keyspace.of(after).persistent
         if any(before.get(change) != after.get(change) for change in _CHANGE_FIELDS):
             self.changed_sources.append(name)
-        elif copied < keyspace.persistent.total() - keyspace.volatile_hashes:
-            expected = pluralize(keyspace.persistent.total(), "key")
+        elif missed := lasting - copied:
+            database = min(missed)
+            expected = pluralize(lasting[database], "key")
             raise ValkeyctlError(
                 f"not all keys of {name} were read",
-                cause=f"it has {expected} without a TTL, and SCAN returned {copied:,}",
+                cause=f"database {database} has {expected} without a TTL, and SCAN returned {copied[database]:,}",
                 remedy="Connect directly to the server instead of a proxy, as a user that can read all keys.",
             )
 
@@ -116,8 +136,11 @@ class Tally:
         found = Keyspace.of(*after)
         now_ms = max(int(info["server_time_usec"]) for info in after) // 1000
         evicted = max(0, _evicted(after) - _evicted(before))
-        missing = (self._persistent - found.persistent).total() + (self._unexpired(now_ms) - found.expiring).total()
-        if missing > evicted + self.volatile_hashes:
+        lasting = self._persistent - _possibly_expired(self._field_expiry_buckets, now_ms)
+        missing_persistent = (lasting - found.persistent).total()
+        missing = missing_persistent + (_unexpired(self._expiry_buckets, now_ms) - found.expiring).total()
+        evicts_persistent = any(info["maxmemory_policy"].startswith("allkeys-") for info in after)
+        if missing > evicted or (missing_persistent and not evicts_persistent):
             raise ValkeyctlError(
                 f"the instance lacks {missing:,} of the {pluralize(self.keys, 'key')} that were copied",
                 cause="a server restarted or failed over, or an administrator deleted keys",
@@ -145,14 +168,20 @@ class Tally:
             warnings.append(f"the instance reached `maxmemory` and evicted {pluralize(evicted, 'key')}. {MORE_MEMORY}")
         return warnings
 
-    def _unexpired(self, now_ms: int) -> Counter[int]:
-        """Return for each database how many of the copied keys certainly expire after `now_ms`."""
-        return Counter(
-            {
-                database: sum(keys for bucket, keys in buckets.items() if bucket * _BUCKET_MS > now_ms)
-                for database, buckets in self._expiry_buckets.items()
-            }
-        )
+
+def _unexpired(by_database: _Buckets, now_ms: int) -> Counter[int]:
+    """Return for each database how many of the keys certainly expire after `now_ms`."""
+    return Counter(
+        {
+            database: sum(keys for bucket, keys in buckets.items() if bucket * _BUCKET_MS > now_ms)
+            for database, buckets in by_database.items()
+        }
+    )
+
+
+def _possibly_expired(by_database: _Buckets, now_ms: int) -> Counter[int]:
+    totals = Counter({database: buckets.total() for database, buckets in by_database.items()})
+    return totals - _unexpired(by_database, now_ms)
 
 
 def library_count(info: Info) -> int:

@@ -45,6 +45,37 @@ def read_pieces(aof: BinaryIO) -> Iterator[list[bytes]]:
                 yield command
 
 
+def read_stream_pieces(aof: BinaryIO) -> Iterator[list[bytes]]:
+    """Like `read_pieces` for a stream, but keep the pending entries whose messages were deleted or trimmed.
+
+    `XCLAIM … FORCE` ignores an ID without a message, but a pending entry outlives its message. So the consumer groups
+    come first, each claim with a placeholder message. The real messages follow once the stream is empty again.
+    """
+    start = aof.tell()
+    consumer: list[bytes] = []
+    for command in read_pieces(aof):
+        if command[:2] == [b"XGROUP", b"CREATE"]:
+            yield [*command, b"MKSTREAM"]
+        elif command[0] == b"XGROUP":
+            yield command
+        elif command[0] == b"XCLAIM":
+            # The IDs ascend only within one consumer of one group.
+            if consumer and consumer != command[1:4]:
+                yield from _emptying(command[1])
+            consumer = command[1:4]
+            yield [b"XADD", command[1], b"MAXLEN", b"1", command[5], b"", b""]
+            yield command
+    if consumer:
+        yield from _emptying(consumer[0])
+    aof.seek(start)
+    yield from (command for command in read_pieces(aof) if command[0] not in {b"XGROUP", b"XCLAIM"})
+
+
+def _emptying(stream: bytes) -> list[list[bytes]]:
+    """Return the commands after which a stream accepts any ID. Unlike `XDEL`, `XTRIM` sets no lower bound for it."""
+    return [[b"XTRIM", stream, b"MAXLEN", b"0"], [b"XSETID", stream, b"0-0"]]
+
+
 def _string_pieces(aof: BinaryIO, key: bytes) -> Iterator[list[bytes]]:
     size = int(aof.readline()[1:])
     start = aof.tell()

@@ -36,6 +36,7 @@ from valkeyctl.agent.server.rdb import (
     read_string,
 )
 from valkeyctl.backup.dumps import require_dump, trailing_data, truncated
+from valkeyctl.backup.restore.field_expiry import VOLATILE_HASH, last_field_expiry
 from valkeyctl.backup.restore.reader import BATCH_BYTES, MAX_BATCH_KEYS, Entry
 
 Span = tuple[int, int]
@@ -56,7 +57,6 @@ _MODULE = 7
 _STREAM_1 = 15
 _STREAM_2 = 19
 _STREAM_3 = 21
-_VOLATILE_HASH = 22
 
 #: The memory that a server needs for an element besides its bytes, roughly.
 _ELEMENT_OVERHEAD = 32
@@ -90,7 +90,7 @@ _VALUES: dict[int, Shape] = {
     _STREAM_3: _stream(counters=8, group_counters=3, consumer_bytes=16),
 }
 #: Hashes with expiring fields. Redis 7.4 uses the same number for another shape.
-_VALKEY_VALUES: dict[int, Shape] = {_VOLATILE_HASH: ((_TEXT, _TEXT, 8),)}
+_VALKEY_VALUES: dict[int, Shape] = {VOLATILE_HASH: ((_TEXT, _TEXT, 8),)}
 _METADATA: dict[int, Shape] = {
     SLOT_INFO: (_NUMBER, _NUMBER, _NUMBER),  # Clusters of Redis 7.4 and later write it before the keys of each slot.
     FUNCTION: (_TEXT,),
@@ -127,7 +127,6 @@ class RdbFile:
     Attributes:
         keys: The number of keys that were read, including expired ones.
         expired: How many of them have expired.
-        volatile_hashes: How many of them are hashes with expiring fields.
         expired_bytes: Roughly the memory that the expired ones took.
         large: The database and the record of each key that is too large for one command.
         rest: Empty, or the spans with all keys from the first one of an unknown type on.
@@ -137,7 +136,6 @@ class RdbFile:
         """`name` is how messages refer to the file. Raises PermanentError if it does not begin as a dump does."""
         self.keys = 0
         self.expired = 0
-        self.volatile_hashes = 0
         self.expired_bytes = 0
         self.large: list[tuple[int, Record]] = []
         self.rest: list[Span] = []
@@ -165,6 +163,10 @@ class RdbFile:
         if last_key:
             yield bytes([SELECT, 0, _STRING, len(last_key), *last_key, 0])
         yield bytes([EOF]) + bytes(CHECKSUM_BYTES)  # A server does not verify the checksum 0.
+
+    def last_field_expiry(self, span: Span) -> int:
+        """Return when the key of a `Record` disappears with its last field, or 0 if it never does."""
+        return last_field_expiry(self._data, span[0], has_name=True)
 
     def batches(self, large_bytes: int) -> Iterator[Batch]:
         """Yield the keys that have not expired, except those that need more than `large_bytes` of memory.
@@ -243,8 +245,6 @@ class RdbFile:
                 size = len(value)
             else:
                 at, size = self._skip_module(at) if kind == _MODULE else self._skip(shapes[kind], at)
-                if kind == _VOLATILE_HASH:
-                    self.volatile_hashes += 1
             self.keys += 1
             room -= size + len(key)
             if 0 < expires_at <= now_ms:

@@ -13,7 +13,7 @@ from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.report import PermanentError, Reporter, Throttle
 from valkeyctl.backup.restore.counts import Info, Keyspace, Tally, library_count
 from valkeyctl.backup.restore.origin import OriginFile
-from valkeyctl.backup.restore.pieces import LENGTH_COMMANDS, read_pieces
+from valkeyctl.backup.restore.pieces import LENGTH_COMMANDS, read_pieces, read_stream_pieces
 from valkeyctl.backup.restore.pipeline import large_key_bytes
 from valkeyctl.backup.restore.rdb import KEY_OVERHEAD, Batch, RdbFile, Record
 from valkeyctl.backup.restore.reader import BATCH_BYTES, DUMP, Entry, Expiry, read_database
@@ -55,6 +55,7 @@ class Transfer:
                 for batch in read_database(server, expiry):
                     target.write(dumped=batch)
                     self._count(database, batch)
+                    self.tally.note_payloads(database, batch)
         self.tally.finish_source(server.name, before, server.info())
 
     def copy_file(self, file: OriginFile) -> None:
@@ -67,6 +68,7 @@ class Transfer:
                 target.select(batch.database)
                 target.write(strings=batch.strings, dumped=dumped)
                 self._count(batch.database, batch.strings + dumped)
+                self.tally.note_payloads(batch.database, dumped)
                 self.tally.expired += len(batch.encoded) - len(dumped)
         for database, record in rdb.large:
             self._copy_large_key(file, database, record)
@@ -76,14 +78,14 @@ class Transfer:
             self.copy_server(scratch.server)
             # `copy_server` has verified that only keys with a TTL can be missing.
             expired += loaded - (self.tally.keys - copied_before)
-        self.tally.volatile_hashes += rdb.volatile_hashes
         self.tally.expired += rdb.expired + expired
 
     def _copy_large_key(self, file: OriginFile, database: int, record: Record) -> None:
         (key, expires_at, span) = record
         server = file.scratch.server
         file.scratch.load(file.rdb.excerpt([span]))
-        if (measure := LENGTH_COMMANDS.get(server.call(("TYPE", key)))) is None:
+        kind = server.call(("TYPE", key))
+        if (measure := LENGTH_COMMANDS.get(kind)) is None:
             _require_all_returned(file.scratch, 0, server.info())
             self.tally.expired += 1  # It is a hash whose fields have all expired.
             return
@@ -91,10 +93,12 @@ class Transfer:
         owner = [primary for primary in self.primaries if key_slot(key) in primary.slots]
         with file.scratch.as_commands() as aof, self.instance.connect(owner) as target:
             target.select(database)
-            for size in target.build(key, expires_at, read_pieces(aof), (measure, length)):
+            pieces = read_stream_pieces(aof) if kind == b"stream" else read_pieces(aof)
+            for size in target.build(key, expires_at, pieces, (measure, length)):
                 self.tally.size_bytes += size
                 self._count(database, [])
         self._count(database, [(key, expires_at, b"")])
+        self.tally.note_field_expiry(database, expires_at, file.rdb.last_field_expiry(span))
 
     def _count(self, database: int, batch: list[Entry]) -> None:
         self.tally.add(database, batch)

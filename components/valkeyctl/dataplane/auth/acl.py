@@ -182,7 +182,7 @@ RESTORE_COMMANDS = (
 _KEY_BUILDING_RULES = (
     # `%W~*` does not match the key with the empty name.
     *("%W~*", "%W~"),
-    *_allow("set", "setrange", "rpush", "sadd", "zadd", "xadd", "xsetid", "xgroup", "xclaim"),
+    *_allow("set", "setrange", "rpush", "sadd", "zadd", "xadd", "xsetid", "xtrim", "xgroup", "xclaim"),
     *_allow("strlen", "llen", "scard", "zcard", "xlen"),
     # It includes the commands for the TTLs of fields, whose names Valkey 8 would reject.
     "+@hash",

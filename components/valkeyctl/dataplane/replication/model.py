@@ -147,6 +147,12 @@ class History:
     second_id: str = ""
     second_end: int = 0
 
+    def includes(self, earlier: History) -> bool:
+        """Return whether the server certainly has all writes up to `earlier`. Only one promotion leaves a trace."""
+        if self.replication_id == earlier.replication_id:
+            return self.offset >= earlier.offset
+        return self.second_id == earlier.replication_id and self.second_end >= earlier.offset
+
 
 @dataclass(frozen=True, kw_only=True)
 class ServerView(ObservedServer):

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from valkeyctl.dataplane.replication.model import History
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.records.serialization import JSON_KEY
 
@@ -32,6 +33,7 @@ class BootstrapRecord:
         backup: The name of the backup that the Job selected, or "".
         keys: The number of copied keys, once they are verified.
         warnings: The findings of the verification, for the update that reports the result.
+        positions: While the state is `VERIFIED`, the replication offset of each primary when its keys were counted.
         token: `bootstrap.inPlace.token` of the request, or "".
         used_tokens: The tokens of all requests so far, including this one. None of them starts another restore.
         was_serving: The instance had been Ready before the request, so it may have clients.
@@ -43,6 +45,7 @@ class BootstrapRecord:
     backup: str = ""
     keys: int = 0
     warnings: tuple[str, ...] = ()
+    positions: tuple[History, ...] = ()
     token: str = ""
     used_tokens: tuple[str, ...] = field(default=(), metadata={JSON_KEY: "usedTokens"})
     was_serving: bool = field(default=False, metadata={JSON_KEY: "wasServing"})
@@ -57,8 +60,14 @@ class BootstrapRecord:
         is_unfinished = self.is_preparing or self.state is BootstrapState.STARTED
         if not (is_same_request and is_progress and is_unfinished):
             return self
-        backup = self.backup or report.backup
-        return replace(self, state=report.state, backup=backup, keys=report.keys, warnings=report.warnings)
+        return replace(
+            self,
+            state=report.state,
+            backup=self.backup or report.backup,
+            keys=report.keys,
+            warnings=report.warnings,
+            positions=report.positions,
+        )
 
     @property
     def is_active(self) -> bool:

@@ -7,11 +7,12 @@ The record in the status ConfigMap lets the next update resume after any step (A
 3. The update locks clients out. It takes the safety backup for a restore in place, and otherwise checks that the
    instance is empty. It then marks the data as discardable, in the desired-state ConfigMap.
 4. The Job reports `Started`, replaces the data, and reports `Verified`, even if `pulumi up` was killed meanwhile.
-5. The update waits for the replicas, admits clients, and records `Complete`.
+5. The update waits for the replicas. If the primaries still have what the Job counted, it admits clients, and records
+   `Complete`. Otherwise it records `Started` again.
 """
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -21,9 +22,11 @@ from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_la
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.replication.model import History
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout, write_lockout
+from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
 from valkeyctl.operations.inputs.props import AssignmentInputs, ClusterInputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client
@@ -155,11 +158,25 @@ class BootstrapPhase:
         # The agents could not repair the instance meanwhile, because this update holds the Lease.
         self.context.reporter.deadline.restart()
         updater.reconcile()
-        lockout.await_replicas()
+        self._require_intact(record, lockout.await_replicas())
         lockout.end()
         write_empty_restart(*self._scope, None)
-        self._write(replace(record, state=BootstrapState.COMPLETE))
+        self._write(replace(record, state=BootstrapState.COMPLETE, positions=()))
         self._report(record, duration)
+
+    def _require_intact(self, record: BootstrapRecord, primaries: Sequence[History]) -> None:
+        """Raise ValkeyctlError, and make the next update copy again, unless the primaries have the verified data."""
+        is_intact = all(any(primary.includes(counted) for primary in primaries) for counted in record.positions)
+        # If a killed update has admitted the clients already, their writes must not be discarded.
+        if is_intact or read_lockout(*self._scope) is not LockoutState.DISCARDABLE:
+            return
+        record = replace(record, state=BootstrapState.STARTED, keys=0, warnings=(), positions=())
+        self._write(record)
+        raise ValkeyctlError(
+            f"the copy of {record.origin} must be repeated",
+            cause="a primary restarted or failed over after its keys were counted, and its successor may lack some",
+            remedy=recovery_options(record),
+        )
 
     def _restore(self, planned: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
         """Run the request for which `prepare` has checked the consent. The stored record may have changed since."""
@@ -188,9 +205,14 @@ class BootstrapPhase:
         backup = result["backup"] or ""
         if creator := result.get("creator"):
             self.context.log(f"read backup {backup} of {creator}")
-        keys = result["copiedKeys"]
-        warnings = tuple(result["warnings"])
-        return replace(planned, state=BootstrapState.VERIFIED, backup=backup, keys=keys, warnings=warnings)
+        return replace(
+            planned,
+            state=BootstrapState.VERIFIED,
+            backup=backup,
+            keys=result["copiedKeys"],
+            warnings=tuple(result["warnings"]),
+            positions=tuple(decode(History, position) for position in result.get("positions", ())),
+        )
 
     def _run_job(self, action: str, *flags: str) -> Mapping[str, Any]:
         """Run the Job, or re-attach to that of a killed update. Return its result, which no other Job can forge."""

@@ -16,6 +16,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.replication.model import History, history_of
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.records.lockout import write_lockout
@@ -47,16 +48,19 @@ class Lockout:
         fullest = {member.shard: infos[member] for member in sorted(infos, key=lambda one: key_count(infos[one]))}
         require_empty(list(fullest.values()))
 
-    def await_replicas(self) -> None:
-        """Wait until each replica has the writes that its primary has now, because clients read from replicas too."""
-        offsets = self._on_all_members("report their replication offsets", _offset)
+    def await_replicas(self) -> list[History]:
+        """Wait until each replica has the writes that its primary has now. Return the primaries' positions."""
+        offsets = self._on_all_members("report their replication offsets", lambda one: _linked_server(one).offset)
         newest = {member.shard: offsets[member] for member in sorted(offsets, key=offsets.__getitem__)}
 
-        def require_caught_up(client: Client) -> None:
-            if _offset(client) < newest[client.endpoint.member.shard]:
+        def require_caught_up(client: Client) -> ServerInfo:
+            server = _linked_server(client)
+            if server.offset < newest[client.endpoint.member.shard]:
                 raise ValkeyctlError("the replica lags behind its primary")
+            return server
 
-        self._on_all_members("replicate the restored data", require_caught_up)
+        servers = self._on_all_members("replicate the restored data", require_caught_up)
+        return [history_of(server.fields) for server in servers.values() if server.is_primary]
 
     def end(self) -> None:
         """Admit clients, and return when every member accepts them."""
@@ -108,8 +112,8 @@ def _client_users(client: Client) -> dict[str, bool]:
     return {name: state == "on" for _, name, state, *_ in lines if not name.startswith(SYSTEM_PREFIX)}
 
 
-def _offset(client: Client) -> int:
-    info = parse_info(client.call(("INFO", "replication")))
-    if ServerInfo(info).link_status not in (None, "up"):
+def _linked_server(client: Client) -> ServerInfo:
+    server = ServerInfo(parse_info(client.call(("INFO", "replication"))))
+    if server.link_status not in (None, "up"):
         raise ValkeyctlError("the replica is not connected to its primary")
-    return int(info["master_repl_offset"])
+    return server
