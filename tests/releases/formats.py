@@ -47,6 +47,7 @@ VALID = {
     "file": "shard-0.rdb",
     "hosts": ("sentinel:26379",),
     "instance": INSTANCE,
+    "keep_until": TIME,
     "layout": {"s0": "0-8191", "s1": "8192-16383"},
     "release": VERSION,
     "started_at": TIME,

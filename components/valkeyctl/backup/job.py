@@ -1,12 +1,14 @@
 """The environment of a Job's Pod: its instance, storage and credentials, from the variables in the Pod template."""
 
 import json
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
 from valkeyctl.backup.manifest import Creator
+from valkeyctl.backup.names import JOB_NAME_VARIABLE
 from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.scratch import DIRECTORY, Scratch
 from valkeyctl.backup.storage import BucketStorage, Storage, storage_from
@@ -22,6 +24,8 @@ from valkeyctl.kube.records.status import read_status
 
 #: Seconds for which a read from the API server is retried. A new Pod's NetworkPolicy may take a moment to apply.
 API_RETRY_S = 30.0
+#: A CronJob that was suspended starts its last missed Job late, for a yearly schedule by up to a year.
+_MAX_START_DELAY_S = 366 * 86400
 
 
 @dataclass(frozen=True)
@@ -55,6 +59,19 @@ class Job:
     def encoding(self) -> Mapping[str, str]:
         """The instance's `encoding_settings`. No Job may run `CONFIG GET`, which returns the replication password."""
         return json.loads(self.variables.get("VALKEY_ENCODING", "{}"))
+
+    @property
+    def is_started_by_hand(self) -> bool:
+        """Whether `valkeyctl` or `kubectl create job --from` has created the Job, and not the CronJob's controller.
+
+        The controller ends a Job's name with the scheduled time in minutes since the epoch. Its annotations are not
+        on the Pod, and the Pod may not read Jobs.
+        """
+        name = self.variables.get(JOB_NAME_VARIABLE)
+        if not name:
+            return False
+        minutes = name.rpartition("-")[2]
+        return not minutes.isdecimal() or abs(time.time() - 60 * int(minutes)) > _MAX_START_DELAY_S
 
     @property
     def scratch(self) -> Scratch:

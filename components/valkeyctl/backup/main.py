@@ -7,15 +7,24 @@ import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import NoReturn
 
 from valkeyctl.backup import bootstrap
 from valkeyctl.backup.creation.create import BackupRun
+from valkeyctl.backup.deletion import delete_named
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Manifest, hold_path, list_backups, read_listing, with_adoptions
-from valkeyctl.backup.names import LATEST, MAX_SHRINK_PERCENT, RECORD_VARIABLE, SAFETY_SUFFIX, SHRINK_VARIABLE
+from valkeyctl.backup.names import (
+    LATEST,
+    MAX_SHRINK_PERCENT,
+    RECORD_VARIABLE,
+    SAFETY_SUFFIX,
+    SHRINK_VARIABLE,
+    BackupKind,
+)
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
 from valkeyctl.backup.selection import find_backup
@@ -27,7 +36,6 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.records.status import (
     BackupEvent,
-    LastBackup,
     read_status,
     write_held_backups,
     write_last_backup,
@@ -79,7 +87,8 @@ def _parser() -> argparse.ArgumentParser:
         create.add_argument(f"--keep-{tier}", type=int, help=f"number of {tier} backups to keep")
     create.add_argument("--max-age-days", type=int, help="days for which a backup is kept")
     create.add_argument("--timeout", type=int, default=86400, help="seconds after which Kubernetes stops such a Job")
-    create.add_argument("--before-restore", action="store_true", help="take the safety backup of a restore in place")
+    create.add_argument("--kind", type=BackupKind, help="the reason for the backup; by default, from the Job's name")
+    create.add_argument("--life", type=int, help="seconds for which a backup that is not scheduled is kept")
     create.add_argument("--adopt", default="", help="the series of a lost instance, to continue from now on")
     create.set_defaults(handler=_create)
     commands.add_parser("list", help="list the complete backups").set_defaults(handler=_list)
@@ -93,6 +102,9 @@ def _parser() -> argparse.ArgumentParser:
     release = commands.add_parser("release", help="return a held backup to retention")
     release.add_argument("name")
     release.set_defaults(handler=_release)
+    delete = commands.add_parser("delete", help="delete one backup of the instance")
+    delete.add_argument("name")
+    delete.set_defaults(handler=_delete)
     commands.add_parser("check", help="test the destination with a small file").set_defaults(handler=_check)
     bootstrap.add_subcommands(commands.add_parser)
     return parser
@@ -109,26 +121,21 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
     if args.adopt:
         _require_series(storage, args.adopt)
     servers = Servers(guard.endpoints, job.credentials)
-    backup = BackupRun(servers, storage, report, job.creator(), job.architecture, job.encoding, adopt=args.adopt)
-    if args.before_restore:
-        backup.name += SAFETY_SUFFIX
+    retention = Retention(args.keep, args.keep_daily, args.keep_weekly, args.keep_monthly, args.max_age_days)
+    kind = args.kind or (BackupKind.ON_DEMAND if job.is_started_by_hand else BackupKind.SCHEDULED)
+    life = timedelta(seconds=args.life) if args.life else retention.default_life()
+    backup = BackupRun(
+        servers, storage, report, job.creator(), job.architecture, job.encoding, adopt=args.adopt, kind=kind, life=life
+    )
+    if kind is BackupKind.BEFORE_RESTORE:
         return backup.run().summary()
     backup.max_shrink_percent = int(job.variables.get(SHRINK_VARIABLE, MAX_SHRINK_PERCENT))
     copied_until = _copied_until(job)
     manifest = backup.run()
     _warn_if_shrunken(manifest, report)
     with _warning_on_error(report):
-        last = LastBackup(
-            manifest.name,
-            copied_until or manifest.started_at,
-            manifest.keys,
-            manifest.size_bytes,
-            manifest.shrunk_from,
-            len(manifest.shards),
-        )
-        write_last_backup(*job.scope, last)
+        write_last_backup(*job.scope, replace(manifest.as_last_backup(), time=copied_until or manifest.started_at))
         write_held_backups(*job.scope, backup.held)
-    retention = Retention(args.keep, args.keep_daily, args.keep_weekly, args.keep_monthly, args.max_age_days)
     if guard.is_restore_pending:
         report.warn("retention is suspended until `pulumi up` completes or cancels the pending restore")
     else:
@@ -236,6 +243,10 @@ def _release(job: Job, args: argparse.Namespace) -> Result:
                 f"restore {args.name} before the next backup expires it. If you have restored it, take a new backup."
             )
     return {"backup": args.name}
+
+
+def _delete(job: Job, args: argparse.Namespace) -> Result:
+    return delete_named(job, args.name).summary()
 
 
 def _check(job: Job, _args: argparse.Namespace) -> Result:

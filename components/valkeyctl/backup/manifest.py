@@ -24,13 +24,13 @@ from hashlib import sha256
 from itertools import takewhile
 from pathlib import Path
 
-from valkeyctl.backup.names import NAME_PATTERN
+from valkeyctl.backup.names import NAME_PATTERN, SAFETY_SUFFIX, BackupKind
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.storage import NotFoundError, Storage, StorageDeniedError, copy_to_file
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
-from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.records.status import InstanceStatus, LastBackup
 
 MANIFEST_FILE = "manifest.json"
 HOLD_FILE = "hold"
@@ -94,6 +94,8 @@ class Manifest:
     `adopted_series` are the other series that have become a part of it.
     `shrunk_from` names the held backups that are far larger than this one, oldest first. `held` is not stored in the
     manifest; `read_listing` sets it.
+    `keep_until` is the end of the life of a backup that is not scheduled. Releases before 0.10 recorded neither that
+    nor `kind`, so their backups count as scheduled, and their safety backups never expire.
     """
 
     name: str
@@ -110,6 +112,8 @@ class Manifest:
     shards: tuple[ShardFile, ...]
     shrunk_from: tuple[str, ...] = ()
     held: bool = False
+    kind: BackupKind = BackupKind.SCHEDULED
+    keep_until: str = ""
     #: The `encoding_settings` in the instance's `config`, on which `memory_bytes` depends.
     encoding: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
 
@@ -118,6 +122,10 @@ class Manifest:
             raise ValueError("a backup must have at least one shard")
         if self.start_time.tzinfo is None:
             raise ValueError("started_at must have a time zone")
+        if self.keep_until and datetime.fromisoformat(self.keep_until).tzinfo is None:
+            raise ValueError("keep_until must have a time zone")
+        if self.name.endswith(SAFETY_SUFFIX):
+            object.__setattr__(self, "kind", BackupKind.BEFORE_RESTORE)
         if not self.series:
             object.__setattr__(self, "series", Creator(self.namespace, self.instance, self.owner).series_in(()))
 
@@ -151,6 +159,14 @@ class Manifest:
         """Whether each shard's file is from one point in time, and so has no part of a transaction."""
         return not any(shard.key_by_key for shard in self.shards)
 
+    def has_outlived(self, now: datetime) -> bool:
+        """Return whether the backup has a life of its own, which has ended at `now`."""
+        return bool(self.keep_until) and datetime.fromisoformat(self.keep_until) < now
+
+    def as_last_backup(self) -> LastBackup:
+        """Return the record of this backup for the instance's status."""
+        return LastBackup(self.name, self.started_at, self.keys, self.size_bytes, self.shrunk_from, len(self.shards))
+
     def path_of(self, shard: ShardFile) -> str:
         """Return the path of a shard's file in the storage."""
         return f"{self.name}/{shard.file}"
@@ -171,6 +187,8 @@ class Manifest:
             "keys": self.keys,
             "sizeBytes": self.size_bytes,
             "memoryBytes": self.memory_bytes,
+            "kind": self.kind.value,
+            "keepUntil": self.keep_until,
             "held": self.held,
             "keyByKey": not self.is_snapshot,
             "shrunkFrom": list(self.shrunk_from),

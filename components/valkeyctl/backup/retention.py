@@ -17,6 +17,7 @@ from valkeyctl.backup.manifest import (
     hold_path,
     start_time_of,
 )
+from valkeyctl.backup.names import KEEP_DAYS, SAFETY_SUFFIX, BackupKind
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.storage import PARTIAL_SUFFIX, Storage
 
@@ -35,6 +36,9 @@ class Retention:
     A backup is kept if `count` or a tier selects it, or if none of them is set. A tier selects the last backup of
     each of the most recent UTC days, ISO weeks or months that have one, as `restic forget` does. `max_age_days`
     limits the result.
+
+    Scheduled backups are selected only among each other. Any other backup is kept until its `keep_until`, and from
+    then on while the rules select it among all backups. An instance without a schedule thus keeps its newest ones.
     """
 
     count: int | None = None
@@ -47,18 +51,37 @@ class Retention:
         """Return those of `backups`, which are ordered oldest first, that expire now that `newest` is complete.
 
         These are only older backups of the same series that are not held, and never `newest` itself or the newest
-        snapshot, which no key-by-key copy replaces. Their ages are measured at `now`, by default the start of `newest`.
+        snapshot, which no key-by-key copy replaces. A scheduled backup expires only if `newest` is scheduled too.
+        Ages are measured at `now`, by default the start of `newest`.
         """
         now = now or newest.start_time
         older = [backup for backup in backups if _precedes(backup, newest)]
-        selected = self._selected([*older, newest])
+        regular = [backup for backup in older if backup.kind is not BackupKind.BEFORE_RESTORE]
+        expired = {backup.name for backup in self._surplus([*regular, newest], now) if backup.has_outlived(now)}
+        if newest.kind is BackupKind.SCHEDULED:
+            scheduled = [backup for backup in older if backup.kind is BackupKind.SCHEDULED]
+            expired |= {backup.name for backup in self._surplus([*scheduled, newest], now)}
+        # A safety backup is never `latest`, so it must not take the place of another backup in the selections above.
+        expired |= {
+            backup.name
+            for backup in self._surplus([*older, newest], now)
+            if backup.kind is BackupKind.BEFORE_RESTORE and backup.has_outlived(now)
+        }
+        return [backup for backup in older if backup.name in expired and not backup.held]
+
+    def default_life(self) -> timedelta:
+        """Return the time for which a backup that is not scheduled is kept, unless a person has chosen another."""
+        return timedelta(days=min(KEEP_DAYS, self.max_age_days or KEEP_DAYS))
+
+    def _surplus(self, backups: Sequence[Manifest], now: datetime) -> list[Manifest]:
+        """Return those of `backups` that the rules do not keep, except the newest snapshot."""
+        selected = self._selected(backups)
         max_age = timedelta.max if self.max_age_days is None else timedelta(days=self.max_age_days)
-        snapshots = [backup for backup in (*older, newest) if backup.is_snapshot]
-        kept = {backup.name for backup in older if backup.held} | {backup.name for backup in snapshots[-1:]}
+        newest_snapshot = next((backup for backup in reversed(backups) if backup.is_snapshot), None)
         return [
             backup
-            for backup in older
-            if backup.name not in kept and (backup.name not in selected or now - backup.start_time > max_age)
+            for backup in backups
+            if backup is not newest_snapshot and (backup.name not in selected or now - backup.start_time > max_age)
         ]
 
     def _selected(self, backups: Sequence[Manifest]) -> set[str]:
@@ -76,7 +99,7 @@ def _precedes(backup: Manifest, newest: Manifest) -> bool:
     return (
         backup.series == newest.series
         and backup.start_time < newest.start_time
-        and start_time_of(backup.name) is not None
+        and start_time_of(backup.name.removesuffix(SAFETY_SUFFIX)) is not None
     )
 
 
@@ -103,7 +126,9 @@ def hold_before_drop(
     Returns `newest` with its `shrunk_from`, and the names of all held backups of its series. Call it before writing
     the manifest, so that no drop exists without its hold. Idempotent. Raises StorageError.
     """
-    older = [backup for backup in backups if _precedes(backup, newest)] if start_time_of(newest.name) else []
+    # `start_time_of` accepts neither a safety backup nor a copy under another name.
+    regular = [backup for backup in backups if start_time_of(backup.name)] if start_time_of(newest.name) else []
+    older = [backup for backup in regular if _precedes(backup, newest)]
     held = [backup for backup in older if backup.held]
     if older and not older[-1].held and has_shrunk(older[-1], newest, max_percent):
         storage.write(hold_path(older[-1].name), ())
@@ -132,7 +157,7 @@ def delete_abandoned(
     complete = set(backup_names(paths))
     abandoned: dict[str, list[str]] = {}
     for name, _, file in (path.partition("/") for path in paths):
-        start = start_time_of(name)
+        start = start_time_of(name.removesuffix(SAFETY_SUFFIX))
         if name not in complete and start is not None and now - start > max_age and _OWN_FILE.fullmatch(file):
             abandoned.setdefault(name, []).append(file)
     for name, files in sorted(abandoned.items()):

@@ -278,7 +278,7 @@ _FILE_ERRORS: Mapping[int, tuple[type[StorageError], str]] = {
     ),
     **dict.fromkeys(
         (errno.ENOSPC, errno.EDQUOT),
-        (StorageError, "Enlarge the PVC, or delete old backups. It must hold one backup more than `retention` keeps."),
+        (StorageError, "Enlarge the PVC, or run `valkeyctl backup delete`. It must hold one backup more than is kept."),
     ),
 }
 

@@ -22,7 +22,7 @@ from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import backup_name, job_selector
 from valkeyctl.kube.records.status import BackupEvent, InstanceStatus
-from valkeyctl.operations.steps.backup.commands import Backups, describe_contents
+from valkeyctl.operations.steps.backup.commands import Backups, describe_contents, describe_created, describe_life
 from valkeyctl.operations.steps.backup.diagnosis import failure_of, start_problem
 from valkeyctl.operations.steps.pods.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
 
@@ -164,7 +164,7 @@ def backups_with_progress(api: Api, namespace: str, instance: str) -> Generator[
 
 def print_created(result: Mapping[str, Any]) -> None:
     """Print the result of `Backups.create`."""
-    contents = describe_contents(result["keys"], result["sizeBytes"])
+    contents = describe_created(result)
     Console(soft_wrap=True).print(Text(f"Created backup {result['name']} in {result['location']}: {contents}."))
 
 
@@ -180,11 +180,11 @@ def print_backups(result: Mapping[str, Any]) -> None:
         stack = newest["owner"].rpartition("/")[0] or "unknown"
         console.print(Text(f"\ninstance {newest['namespace']}/{newest['instance']}, stack {stack}, series {series}"))
         console.print(_backup_table([backup for backup in result["backups"] if backup["series"] == series]))
-    for note in _retention_notes(result["location"], result["backups"]):
+    for note in _retention_notes(result["backups"]):
         Console(stderr=True, soft_wrap=True).print(Text(f"note: {note}"))
 
 
-def _retention_notes(location: str, backups: list[Mapping[str, Any]]) -> Iterator[str]:
+def _retention_notes(backups: list[Mapping[str, Any]]) -> Iterator[str]:
     """Yield how to dispose of the backups that no retention may delete."""
     if len({backup["series"] for backup in backups}) > 1:
         yield (
@@ -192,18 +192,20 @@ def _retention_notes(location: str, backups: list[Mapping[str, Any]]) -> Iterato
             "`valkeyctl backup create <instance> --adopt <series>`."
         )
     for backup in backups:
-        if backup["name"].endswith(SAFETY_SUFFIX):
-            yield f"a safety backup never expires. When you no longer need it, delete {location}/{backup['name']}/."
+        if backup["name"].endswith(SAFETY_SUFFIX) and not backup.get("keepUntil"):
+            command = f"valkeyctl backup delete {backup['instance']} {backup['name']} -n {backup['namespace']}"
+            yield f"an earlier release's safety backup never expires. When you no longer need it, run `{command}`."
 
 
 def _backup_table(backups: list[Mapping[str, Any]]) -> Table:
-    table = _table(["name", "age", "architecture", "version"], ["shards", "keys", "size"])
+    table = _table(["name", "age", "kind", "kept until", "architecture", "version"], ["shards", "keys", "size"])
     if any(map(_note, backups)):
         table.add_column("note", style="red", no_wrap=True)
     for backup in backups:
         age = format_age(time.time() - datetime.fromisoformat(backup["startedAt"]).timestamp())
         numbers = (str(backup["shards"]), f"{backup['keys']:,}", decimal(backup["sizeBytes"]), *_note(backup))
-        table.add_row(*map(Text, (backup["name"], age, backup["architecture"], backup["version"], *numbers)))
+        life = (backup.get("kind", ""), describe_life(backup))  # The Job of an earlier release reports neither.
+        table.add_row(*map(Text, (backup["name"], age, *life, backup["architecture"], backup["version"], *numbers)))
     return table
 
 

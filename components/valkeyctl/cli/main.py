@@ -17,7 +17,7 @@ import typer
 from rich.console import Console
 from rich.text import Text
 
-from valkeyctl.backup.names import LATEST
+from valkeyctl.backup.names import KEEP_DAYS, LATEST
 from valkeyctl.cli.options import (
     ConfigFile,
     Context,
@@ -28,9 +28,12 @@ from valkeyctl.cli.options import (
     Namespace,
     OptionalInstance,
     Transport,
+    Yes,
     parse_duration,
+    parse_life,
     validate_backup,
     validate_name,
+    validate_named_backup,
     validate_series,
     validate_stack,
 )
@@ -44,6 +47,7 @@ lazy from valkeyctl.cli.backups import (
     print_verified,
 )
 lazy from valkeyctl.cli.collect import FoundInstance, Overview, find_instances, not_found_message, overview, overviews
+lazy from valkeyctl.cli.confirmation import confirm
 lazy from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
 lazy from valkeyctl.cli.destination import LocalBackups
 lazy from valkeyctl.cli.doctor import Level, diagnose, print_findings
@@ -63,7 +67,7 @@ lazy from valkeyctl.kube.labels import CLUSTER
 lazy from valkeyctl.operations.steps.backup.commands import Backups, describe_contents
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
-backup_app = typer.Typer(no_args_is_help=True, description="Create, list, verify, download and release backups.")
+backup_app = typer.Typer(no_args_is_help=True, description="Take, inspect, use and delete backups.")
 app.add_typer(backup_app, name="backup")
 
 _API_RETRY_S = 3.0
@@ -365,12 +369,21 @@ def create_backup(
             "Retention then deletes its backups too.",
         ),
     ] = None,
+    keep_for: Annotated[
+        int | None,
+        typer.Option(
+            parser=parse_life,
+            metavar="DURATION",
+            description=f"How long to keep the backup at least, such as 12h or 90d. Default: {KEEP_DAYS}d, or "
+            "`retention.maxAgeDays` if that is less.",
+        ),
+    ] = None,
     namespace: Namespace = None,
     json_output: Json = False,
     context: Context = None,
     kubeconfig: Kubeconfig = None,
 ) -> None:
-    """Take a backup now and wait for it. Like a scheduled backup, it then deletes those beyond the retention."""
+    """Take a backup now and wait for it. It has a life of its own, and expires no scheduled backup."""
     with _exit_on_error():
         found = _find_one(instance, namespace, kubeconfig, context)
         if found.desired.paused:
@@ -378,7 +391,7 @@ def create_backup(
                 "cannot back up a paused instance", where=instance, remedy="Remove `paused`, and run `pulumi up`."
             )
         with backups_with_progress(found.api, found.namespace, instance) as backups:
-            result = backups.create(adopt)
+            result = backups.create(adopt, keep_for)
     (_print_json if json_output else print_created)(result)
 
 
@@ -479,6 +492,25 @@ def release_backup(
         with backups_with_progress(found.api, found.namespace, instance) as backups:
             backups.release(name)
     typer.echo(f"Released backup {name}. Retention applies to it from the next backup on.")
+
+
+@backup_app.command("delete")
+def delete_backup(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(callback=validate_named_backup, description="The name of the backup.")],
+    *,
+    yes: Yes = False,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Delete one of the instance's backups, unless it is held or the only one."""
+    with _exit_on_error():
+        found = _find_one(instance, namespace, kubeconfig, context)
+        confirm(f"Backup {name} of {found.namespace}/{instance} will be deleted permanently.", yes=yes)
+        with backups_with_progress(found.api, found.namespace, instance) as backups:
+            result = backups.delete(name)
+    typer.echo(f"Deleted backup {name}: {describe_contents(result['keys'], result['sizeBytes'])}.")
 
 
 @contextmanager

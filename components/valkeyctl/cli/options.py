@@ -9,6 +9,7 @@ import typer
 from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600}
+_MAX_LIFE_DAYS = 3650
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _STACK = re.compile(r"[\w.-]+(/[\w.-]+){0,2}")
 
@@ -34,6 +35,13 @@ def validate_series(value: str | None) -> str | None:
     return value
 
 
+def validate_named_backup(value: str) -> str:
+    """Accept a name that a Job has given to a backup, but not `latest`, which can change before the Job runs."""
+    if value == LATEST:
+        raise typer.BadParameter("name the backup: use one from `valkeyctl backup list`.")
+    return validate_backup(value)
+
+
 def validate_backup(value: str) -> str:
     """Accept `latest`, or a name that a Job has given to a backup."""
     if value != LATEST and not re.fullmatch(NAME_PATTERN, value.removesuffix(SAFETY_SUFFIX)):
@@ -46,6 +54,15 @@ def parse_duration(value: str) -> int:
     if not re.fullmatch(r"[1-9][0-9]{0,8}[smh]", value):
         raise typer.BadParameter(f"'{value}' is not a valid duration: use 90s, 5m or 2h.")
     return int(value[:-1]) * _SECONDS[value[-1]]
+
+
+def parse_life(value: str) -> int:
+    """Return the seconds in the life of a backup, such as `12h` or `90d`."""
+    match = re.fullmatch(r"([1-9][0-9]{0,4})([hd])", value)
+    seconds = int(match[1]) * {"h": 3600, "d": 86400}[match[2]] if match else 0
+    if not 0 < seconds <= _MAX_LIFE_DAYS * 86400:
+        raise typer.BadParameter(f"'{value}' is not a valid time: use 1h to {_MAX_LIFE_DAYS}d, such as 12h or 90d.")
+    return seconds
 
 
 Instance = Annotated[str, typer.Argument(callback=validate_name, description="The name of the instance.")]

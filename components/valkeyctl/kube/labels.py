@@ -141,6 +141,8 @@ CONTAINER_KEYS = {
     SENTINEL_CONTAINER: "sentinel.",
     NAMES_CONTAINER: "sentinel.",
 }
+#: The label that the Job controller puts on its Pods.
+JOB_NAME_LABEL = "batch.kubernetes.io/job-name"
 #: The container of a backup, verify or bootstrap Job that runs `valkeyctl.backup`, and its optional sidecar.
 JOB_CONTAINER = "job"
 SCRATCH_CONTAINER = "scratch"

@@ -30,7 +30,7 @@ def s3(module_sandbox: Sandbox) -> Iterator[S3Server]:
 
 
 class Production:
-    """A deployed instance with the fixed dataset and one backup, which is all that its retention keeps."""
+    """A deployed instance with the fixed dataset and one backup."""
 
     def __init__(self, sandbox: Sandbox, s3: S3Server, spec: dict[str, Any]) -> None:
         self.kube, self.namespace, self.s3 = sandbox.kube, sandbox.namespace, s3
@@ -79,7 +79,10 @@ class Production:
         assert self.contents() == self.data
 
     def assert_next_backup_replaces_the_last(self, *options: str) -> None:
+        """Take a backup, and delete the earlier ones, which is refused unless they are of the instance's series."""
         self.backup = self.run("create", *options)
+        for earlier in self.run("list")["backups"][:-1]:
+            self.stack.valkeyctl("backup", "delete", INSTANCE, earlier["name"], "-n", self.namespace, "--yes")
         assert self.s3.shell(f"cd {self.namespace}/{INSTANCE} && echo */*.json").split() == [
             f"{self.backup['name']}/manifest.json"
         ]

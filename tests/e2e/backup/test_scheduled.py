@@ -135,7 +135,7 @@ def test_each_topology_is_backed_up_on_schedule(scheduled: Scheduled, results: d
         assert "_backup" not in probe.command(scheduled.kube, namespace, pod["metadata"]["name"], "ACL LOG 128")
 
 
-def test_next_backup_replaces_the_previous_one_and_can_be_loaded(
+def test_backup_on_demand_spares_the_scheduled_one_and_can_be_loaded(
     scheduled: Scheduled, results: dict[str, Object]
 ) -> None:
     def run(command: str) -> Object:
@@ -144,7 +144,8 @@ def test_next_backup_replaces_the_previous_one_and_can_be_loaded(
         )
 
     name = run("create")["name"]
-    assert [backup["name"] for backup in run("list")["backups"]] == [name] != [results["cache"]["name"]]
+    listed = [(backup["name"], backup["kind"]) for backup in run("list")["backups"]]
+    assert listed == [(results["cache"]["name"], "Scheduled"), (name, "OnDemand")]
     verified = run("verify")
     assert (verified["backup"], verified["keys"]) == (name, len(KEYS))
 

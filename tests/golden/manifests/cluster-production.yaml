@@ -271,6 +271,11 @@ spec:
                   name: backup-credentials
             - name: BACKUP_MAX_SHRINK_PERCENT
               value: '80'
+            - name: JOB_NAME
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.labels['batch.kubernetes.io/job-name']
             - name: HTTPS_PROXY
               value: http://proxy:3128
             image: registry.example.com/docker-hub/library/python:3.15-slim

@@ -207,6 +207,11 @@ spec:
               value: /backups
             - name: BACKUP_MAX_SHRINK_PERCENT
               value: '50'
+            - name: JOB_NAME
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.labels['batch.kubernetes.io/job-name']
             image: python:3.15-slim
             name: job
             resources:

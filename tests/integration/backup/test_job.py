@@ -23,7 +23,7 @@ from tests.support.s3 import S3Server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.backup.manifest import list_backups
-from valkeyctl.backup.names import RECORD_VARIABLE, SHRINK_VARIABLE
+from valkeyctl.backup.names import JOB_NAME_VARIABLE, RECORD_VARIABLE, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, Record
 from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundError
@@ -126,6 +126,23 @@ def status_in(fake: FakeApi) -> InstanceStatus:
     status = read_status(api, NAMESPACE, INSTANCE)
     assert status is not None
     return status
+
+
+def test_backup_on_demand_spares_the_scheduled_one_and_can_be_deleted(job: JobPod, fake: FakeApi) -> None:
+    status_in(fake)
+    scheduled = job.create("--keep=1")
+    job.variables[JOB_NAME_VARIABLE] = "my-backup"
+    outlived = job.create("--keep=1", "--life=-1")
+    on_demand = job.create("--keep=1")
+    listed = [(backup.name, backup.kind, bool(backup.keep_until)) for backup in list_backups(job.storage)]
+    assert listed == [(scheduled, "Scheduled", False), (on_demand, "OnDemand", True)], outlived
+
+    write_bootstrap(connect(fake.kubeconfig, None), NAMESPACE, INSTANCE, BootstrapRecord(BootstrapState.PENDING, "x"))
+    assert "restore" in job.run("delete", on_demand)[1].error.cause
+    write_bootstrap(connect(fake.kubeconfig, None), NAMESPACE, INSTANCE, BootstrapRecord(BootstrapState.COMPLETE, "x"))
+    assert job.run("delete", on_demand)[0] == 0
+    assert {path.partition("/")[0] for path in job.storage.files()} == {scheduled}
+    assert status_in(fake).last_backup == find_backup(job.storage).as_last_backup()
 
 
 @pytest.mark.parametrize("knows_cluster", [True, False])

@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 
 from valkeyctl.backup.manifest import Manifest, ShardFile, list_backups, new_name, write_manifest
+from valkeyctl.backup.names import SAFETY_SUFFIX, BackupKind
 from valkeyctl.backup.report import timestamp
 from valkeyctl.backup.retention import hold_before_drop
 from valkeyctl.backup.storage import DirectoryStorage
@@ -30,6 +31,15 @@ def store(
     )
     storage.write(manifest.path_of(shard), [DATA])
     manifest, _ = hold_before_drop(storage, list_backups(storage), manifest, 50)
+    write_manifest(storage, manifest)
+    return manifest
+
+
+def store_unscheduled(storage: DirectoryStorage, days_ago: float, kind: BackupKind, life_days: int = 30) -> Manifest:
+    start = NOW - timedelta(days=days_ago)
+    name = new_name(start) + (SAFETY_SUFFIX if kind is BackupKind.BEFORE_RESTORE else "")
+    keep_until = timestamp(start + timedelta(days=life_days))
+    manifest = replace(store(storage, days_ago, name=name), kind=kind, keep_until=keep_until)
     write_manifest(storage, manifest)
     return manifest
 

@@ -68,6 +68,23 @@ def test_adoption_keeps_the_retention_of_the_schedule(run: Run, fake: FakeApi, j
     assert main_container(jobs.job)["args"] == ["create", "--keep", "7", "--adopt=0a1b2c3d"]
 
 
+def test_life_of_a_backup_is_passed_to_the_job_and_printed(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake)
+    jobs.play(lambda: jobs.succeed(**summary(), location=LOCATION, keepUntil="2026-04-01T00:00:00.000Z"))
+    assert {run("backup", "create", INSTANCE, "--keep-for", life).exit_code for life in ("0d", "3651d", "5")} == {2}
+    assert "kept until 2026-04-01 00:00 UTC" in run("backup", "create", INSTANCE, "--keep-for", "90d").stdout
+    assert main_container(jobs.job)["args"] == ["create", "--keep", "7", f"--life={90 * 86400}"]
+
+
+def test_delete_needs_a_name_and_a_confirmation(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake)
+    assert run("backup", "delete", INSTANCE, "latest", "--yes").exit_code == 2
+    assert (run("backup", "delete", INSTANCE, NAME).exit_code, jobs.created) == (1, 0)
+    jobs.play(lambda: jobs.succeed(**summary()))
+    assert f"Deleted backup {NAME}" in run("backup", "delete", INSTANCE, NAME, "--yes").stdout
+    assert main_container(jobs.job)["args"] == ["delete", NAME]
+
+
 def test_status_names_the_backup_before_an_empty_restart(run: Run, fake: FakeApi, api: Api) -> None:
     cron_job(fake)
     write_last_backup(api, NAMESPACE, INSTANCE, LastBackup(NAME, hours_ago(2)))

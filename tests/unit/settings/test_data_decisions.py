@@ -160,7 +160,7 @@ def test_backup_without_a_schedule_is_refused_with_both_choices() -> None:
 
 
 def test_schedule_never_starts_no_job_that_could_expire_a_backup() -> None:
-    """Retention runs only at the end of a backup. One on demand applies the same rules as a scheduled one."""
+    """Retention runs only at the end of a backup."""
     on_demand, nightly = (
         declare(backup={"schedule": schedule, **DESTINATION})["CronJob sessions-backup"].inputs["spec"]
         for schedule in ("never", "0 3 * * *")

@@ -323,9 +323,7 @@ _Count = Annotated[int, between(1, MAX_BACKUPS, f"must be 1 to {MAX_BACKUPS}")]
 class Retention(Model):
     """The backups to keep: those that `count` or any tier selects. Tiers skip UTC periods without a backup."""
 
-    count: _Count | None = Field(
-        default=None, description="Number of newest backups to keep, including those taken on demand.", examples=[14]
-    )
+    count: _Count | None = Field(default=None, description="Number of newest scheduled backups to keep.", examples=[14])
     daily: _Count | None = Field(default=None, description="Number of days whose last backup is kept.", examples=[7])
     weekly: _Count | None = Field(
         default=None, description="Number of weeks, from Monday to Sunday, whose last backup is kept.", examples=[4]
@@ -335,7 +333,7 @@ class Retention(Model):
     )
     max_age_days: Annotated[int, between(1, MAX_AGE_DAYS, f"must be 1 to {MAX_AGE_DAYS} days")] | None = Field(
         default=None,
-        description="Days after which a backup is deleted, even if another key selects it.",
+        description="Days after which a backup is deleted, even if another key selects it. `--keep-for` overrides it.",
         examples=[400],
     )
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.backup import scratch
 from valkeyctl.backup.dataset import encoding_settings
-from valkeyctl.backup.names import RECORD_VARIABLE, SHRINK_VARIABLE, storage_url
+from valkeyctl.backup.names import JOB_NAME_VARIABLE, RECORD_VARIABLE, SHRINK_VARIABLE, storage_url
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, SERVICES, URL_VARIABLE, VOLUME_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP
@@ -22,6 +22,7 @@ from valkeyctl.kube.labels import (
     JOB_COMPONENT,
     JOB_CONTAINER,
     JOB_IMAGE_KEYS,
+    JOB_NAME_LABEL,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
     RCLONE_CONTAINER,
@@ -121,7 +122,8 @@ def backup_cron_job_spec(identity: Identity, spec: Settings, backup: Backup) -> 
         "timeout": backup.timeout_s,
     }
     args = ["create", *(f"--{flag}={value}" for flag, value in limits.items() if value is not None)]
-    added = Part(env=_variables({SHRINK_VARIABLE: str(backup.max_shrink_percent)}))
+    job_name = from_field(JOB_NAME_VARIABLE, f"metadata.labels['{JOB_NAME_LABEL}']")
+    added = Part(env=[*_variables({SHRINK_VARIABLE: str(backup.max_shrink_percent)}), job_name])
     pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination, added=added)
     return _scheduled(pod, backup, backup.cron_schedule)
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import cycle
 
 from valkeyctl.agent.server.rdb import rdb_version
@@ -26,7 +26,7 @@ from valkeyctl.backup.manifest import (
     with_adoptions,
     write_manifest,
 )
-from valkeyctl.backup.names import MAX_SHRINK_PERCENT
+from valkeyctl.backup.names import KEEP_DAYS, MAX_SHRINK_PERCENT, SAFETY_SUFFIX, BackupKind
 from valkeyctl.backup.report import PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import delete_backup, hold_before_drop
 from valkeyctl.backup.sources import Servers, ServerState, Shard, UnstableError, plan_shards
@@ -64,6 +64,9 @@ class BackupRun:
     catch_up_s: float = CATCH_UP_S
     #: A series that becomes a part of the instance's own, or "".
     adopt: str = ""
+    kind: BackupKind = BackupKind.SCHEDULED
+    #: The time for which the backup is kept, unless it is scheduled.
+    life: timedelta = timedelta(days=KEEP_DAYS)
     name: str = field(init=False)
     #: The other backups in the storage, oldest first, once the run is complete.
     earlier: list[Manifest] = field(init=False, default_factory=list[Manifest])
@@ -79,6 +82,8 @@ class BackupRun:
 
     def __post_init__(self) -> None:
         self.name = new_name(self._start)
+        if self.kind is BackupKind.BEFORE_RESTORE:
+            self.name += SAFETY_SUFFIX
         self.earliest_time = self._start
 
     def run(self) -> Manifest:
@@ -244,6 +249,8 @@ class BackupRun:
             started_at=timestamp(self._start),
             finished_at=timestamp(),
             shards=tuple(files),
+            kind=self.kind,
+            keep_until="" if self.kind is BackupKind.SCHEDULED else timestamp(self._start + self.life),
             encoding=self.encoding,
         )
 

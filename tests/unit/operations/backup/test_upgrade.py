@@ -98,6 +98,7 @@ def test_change_of_version_is_previewed_and_backed_up(
     jobs.play(lambda: jobs.succeed(**RESULT))
     instance.update(image)
     assert instance.log[0].startswith("created backup 20260101-000000-abcd: 2,000 keys, about 5 MB")
+    assert jobs.job["spec"]["template"]["spec"]["containers"][0]["args"][-1] == "--kind=BeforeUpgrade"
 
 
 @pytest.mark.parametrize("image", [OLD, "mirror.example/valkey:8.1.8"])

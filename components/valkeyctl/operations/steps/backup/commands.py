@@ -4,6 +4,7 @@ import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -36,16 +37,17 @@ class Backups:
     instance: str
     operation: Operation
 
-    def create(self, adopt: str | None = None) -> Mapping[str, Any]:
-        """Take a backup and apply the retention, as a scheduled run does. Returns its `Manifest.summary`.
+    def create(self, adopt: str | None = None, life_s: int | None = None) -> Mapping[str, Any]:
+        """Take a backup on demand, which expires no scheduled one. Returns its `Manifest.summary`.
 
-        The series `adopt` becomes a part of the instance's own, so the retention applies to it too.
+        Args:
+            adopt: A series that becomes a part of the instance's own, so that the retention applies to it too.
+            life_s: The seconds for which the backup is kept, or None for the default.
         """
         cron_job = backup_name(self.instance)
         args = None
-        if adopt:
-            template = require_template(self.api, self.namespace, self.instance, cron_job)
-            args = [*main_container(template["spec"]["jobTemplate"])["args"], f"--adopt={adopt}"]
+        if options := [f"--{name}={value}" for name, value in (("adopt", adopt), ("life", life_s)) if value]:
+            args = create_arguments(require_template(self.api, self.namespace, self.instance, cron_job), *options)
         return self._run(cron_job, "backup", "the backup", args)
 
     def list(self) -> Mapping[str, Any]:
@@ -65,6 +67,10 @@ class Backups:
     def release(self, name: str) -> Mapping[str, Any]:
         """Return a held backup to retention, which also clears the flag of the smaller backups after it."""
         return self._run(backup_name(self.instance), "release", "releasing the backup", ["release", name])
+
+    def delete(self, name: str) -> Mapping[str, Any]:
+        """Delete a backup, and return its `Manifest.summary`."""
+        return self._run(backup_name(self.instance), "delete", "deleting the backup", ["delete", name])
 
     def check_destination(self) -> Mapping[str, Any]:
         """Write, list, read and delete a small file, and return the destination's `location`."""
@@ -92,6 +98,23 @@ def require_template(api: Api, namespace: str, instance: str, cron_job: str) -> 
             remedy="Set `backup.destination`, and run `pulumi up --refresh`. See docs/how-to/back-up.md.",
         )
     return template
+
+
+def create_arguments(template: Object, *options: str) -> list[str]:
+    """Return the arguments of the CronJob that takes backups, which include the retention, followed by `options`."""
+    return [*main_container(template["spec"]["jobTemplate"])["args"], *options]
+
+
+def describe_created(result: Mapping[str, Any]) -> str:
+    """Format the contents and the life in a `Manifest.summary`: `2,000 keys, about 5 MB, kept until …`."""
+    contents = describe_contents(result["keys"], result["sizeBytes"])
+    return f"{contents}, kept until {describe_life(result)}" if result.get("keepUntil") else contents
+
+
+def describe_life(backup: Mapping[str, Any]) -> str:
+    """Format the end of the life in a `Manifest.summary`, or return "" if the backup has no life of its own."""
+    end = backup.get("keepUntil")
+    return f"{datetime.fromisoformat(end):%Y-%m-%d %H:%M %Z}" if end else ""
 
 
 def describe_contents(keys: int, size_bytes: int) -> str:

@@ -8,6 +8,7 @@ import time
 from dataclasses import dataclass
 from hashlib import sha256
 
+from valkeyctl.backup.names import BackupKind
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.kube.api.client import Api
@@ -21,7 +22,7 @@ from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import InstanceRef
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client
-from valkeyctl.operations.steps.backup.commands import Backups, describe_contents, require_template
+from valkeyctl.operations.steps.backup.commands import Backups, create_arguments, describe_created, require_template
 from valkeyctl.operations.steps.backup.diagnosis import JobError
 from valkeyctl.operations.steps.backup.runner import run_job
 from valkeyctl.operations.steps.pods.jobs import job_from
@@ -126,7 +127,8 @@ def back_up_before(
     """
     started_at = time.monotonic()
     template = require_template(api, ref.namespace, ref.instance, backup_name(ref.instance))
-    job = job_from(template, f"{ref.instance}-upgrade-backup", annotations={UPGRADE_ANNOTATION: upgrade.digest})
+    args = create_arguments(template, f"--kind={BackupKind.BEFORE_UPGRADE}")
+    job = job_from(template, f"{ref.instance}-upgrade-backup", args, annotations={UPGRADE_ANNOTATION: upgrade.digest})
     try:
         result = run_job(
             api,
@@ -140,7 +142,7 @@ def back_up_before(
         error.where = ref.instance
         error.remedy = f"{error.remedy}\nNo Pod was replaced. Run `pulumi up` again, or {_OPT_OUT}.".lstrip()
         raise
-    contents = describe_contents(result["keys"], result["sizeBytes"])
+    contents = describe_created(result)
     engine.info(f"created backup {result['name']}: {contents} ({format_duration(time.monotonic() - started_at)})")
 
 

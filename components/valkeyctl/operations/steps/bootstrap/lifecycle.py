@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from valkeyctl.backup.names import ANY_INSTANCE_OPTION
+from valkeyctl.backup.names import ANY_INSTANCE_OPTION, BackupKind
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
@@ -30,7 +30,7 @@ from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
 from valkeyctl.operations.inputs.props import AssignmentInputs, ClusterInputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client
-from valkeyctl.operations.steps.backup.commands import describe_contents, require_template
+from valkeyctl.operations.steps.backup.commands import describe_created, require_template
 from valkeyctl.operations.steps.backup.diagnosis import JobError
 from valkeyctl.operations.steps.backup.runner import run_job, stop_job
 from valkeyctl.operations.steps.bootstrap.lockout import Lockout, UnconfirmedError
@@ -55,7 +55,7 @@ def take_safety_backup(desired: AssignmentInputs, context: UpdateContext, altern
     try:
         result = run_job(
             context.api,
-            job_from(template, _safety_job(desired), ["create", "--before-restore"]),
+            job_from(template, _safety_job(desired), ["create", f"--kind={BackupKind.BEFORE_RESTORE}"]),
             action="the backup of the current data",
             operation=context,
             stall_timeout_s=desired.timeout_s,
@@ -63,7 +63,7 @@ def take_safety_backup(desired: AssignmentInputs, context: UpdateContext, altern
     except JobError as error:
         error.remedy += f" {alternative}"
         raise
-    return result["name"], f"created backup {result['name']}: {describe_contents(result['keys'], result['sizeBytes'])}"
+    return result["name"], f"created backup {result['name']}: {describe_created(result)}"
 
 
 def _safety_job(desired: AssignmentInputs) -> str:

@@ -12,7 +12,14 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of, terminating, with_added
-from valkeyctl.kube.labels import NAME_LABEL, NO_MESH_ANNOTATIONS, NO_MESH_LABELS, OWNER_ANNOTATION, instance_labels
+from valkeyctl.kube.labels import (
+    JOB_NAME_LABEL,
+    NAME_LABEL,
+    NO_MESH_ANNOTATIONS,
+    NO_MESH_LABELS,
+    OWNER_ANNOTATION,
+    instance_labels,
+)
 from valkeyctl.operations.inputs.change import PreflightInputs
 
 #: On a Job: a hash of the manifest from which it was created. The API server adds defaults, so specs do not compare.
@@ -21,8 +28,7 @@ DIGEST_ANNOTATION = "valkeyctl/job-digest"
 FINISHED_TTL_S = 3600
 #: Seconds after which Kubernetes stops an abandoned temporary Job, and after which it deletes a finished one.
 _TEMPORARY_TTL_S = 60
-#: The labels that the Job controller puts on its Pods.
-_JOB_NAME_LABEL = "batch.kubernetes.io/job-name"
+#: The label by which the Job controller selects its Pods.
 _JOB_UID_LABEL = "batch.kubernetes.io/controller-uid"
 
 
@@ -112,7 +118,7 @@ def pods_of(api: Api, job: Object) -> list[Object]:
 
 def unfinished_pods(api: Api, namespace: str, name: str) -> list[str]:
     """Return the names of the Pods that may still run for any Job named `name`, also a deleted one."""
-    pods = api.items(path_of("v1", "pods", namespace), {"labelSelector": f"{_JOB_NAME_LABEL}={name}"})
+    pods = api.items(path_of("v1", "pods", namespace), {"labelSelector": f"{JOB_NAME_LABEL}={name}"})
     return [pod["metadata"]["name"] for pod in pods if phase_of(pod) not in ("Succeeded", "Failed")]
 
 
