@@ -74,6 +74,15 @@ def test_only_replicas_of_later_shards_are_replaced_while_a_switchover_waits() -
         assert plan_rollout(instance, pods, rollout.options, Waits(dns={S01: dns})) == meanwhile
 
 
+def test_one_pod_goes_first_also_while_a_switchover_waits() -> None:
+    rollout = simulate_rollout(spec_of(4, 1))
+    instance, pods = ObservedCluster(rollout.spec, rollout.world.view()), dict(rollout.pods)
+    pods[Member(0, 0)] = replace(pods[Member(0, 0)], untried=True)
+    options = replace(rollout.options, parallel_shards=3)
+    assert plan_rollout(instance, pods, options) == SwitchPrimaries({0: 1})
+    assert plan_rollout(instance, pods, options, Waits(dns={S01: Hold("DNS caches")})) == Replace((S11,))
+
+
 def test_partly_updated_shard_goes_first() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     assert next_step(rollout, s2_1={"outdated": False}) == SwitchPrimaries({2: 1})

@@ -105,8 +105,7 @@ def _due_step(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -
     pending = instance.pending_work()
     missing = [member for member in instance.spec.members if member not in pods or not pods[member].exists]
     stopping = [member for member, pod in pods.items() if pod.terminating or not pod.server_running]
-    # A broken template must cost only one Pod, so batches begin once a Pod works with the new template.
-    batch_size = options.parallel_shards if has_updated_pod(pods) else 1
+    batch_size = _batch_size(pods, options)
     refusal = _downgrade_refusal(instance, outdated, options.version)
     if unhealthy := pending.members.union(missing, stopping):
         if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, batch_size):
@@ -130,7 +129,15 @@ def _replace_meanwhile(instance: ObservedInstance, pods: Pods, options: RolloutO
         return None
     queue = in_rollout_order(instance, pods, options)
     later = [entry for entry in queue if _next_replicas([entry])]
-    return Replace(_next_replicas(_next_batch(instance, pods, later, options.parallel_shards))) if later else None
+    return Replace(_next_replicas(_next_batch(instance, pods, later, _batch_size(pods, options)))) if later else None
+
+
+def _batch_size(pods: Pods, options: RolloutOptions) -> int:
+    """Return how many shards may be updated together.
+
+    A broken template must cost only one Pod, so batches begin once a Pod works with the new template.
+    """
+    return options.parallel_shards if has_updated_pod(pods) else 1
 
 
 def has_updated_pod(pods: Pods) -> bool:
