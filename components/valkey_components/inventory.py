@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 
 import pulumi
 
+from valkeyctl.providers.pulumi_compat import has_program_failed
 from valkeyctl.providers.resources.objects import Namespace
 
 _POLL_S = 0.02
@@ -54,6 +55,8 @@ def warn_if_outdated(subject: str, resource: Namespace, listed: Collection[str])
         # A blocking call, such as a provider function, runs the event loop in the middle of the program.
         while inspect.getcoroutinestate(program) == inspect.CORO_RUNNING:
             await asyncio.sleep(_POLL_S)
+        if has_program_failed(task):  # It has not reached the other instances, and Pulumi will delete nothing.
+            return
         for difference in _differences(inventory, resource.namespace, listed):
             pulumi.log.warn(f"{subject}: {difference}", resource)
 

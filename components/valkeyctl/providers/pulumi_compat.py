@@ -5,6 +5,7 @@ The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 an
     needed                               internal that provides it                        if it is missing
     log lines attached to a resource     the Engine gRPC stub                             warning
     errors without a traceback           the name `traceback` in the server's module      warning
+    whether the program has raised       local `ex` of `run_pulumi_func`                  one false warning
     URN of the current request           local `request` in the server's stack frame      refusal
     an end when the CLI is killed        engine address in argv                           refusal
     more than four concurrent requests   the server's thread pool                         refusal
@@ -380,6 +381,13 @@ class PulumiEngine(Engine):
             sys.stderr.write(f"{message}\n")
         else:
             self._connection.log(message, severity, self._urn, ephemeral=ephemeral)
+
+
+def has_program_failed(task: asyncio.Task[Any]) -> bool:
+    """Return whether the program in `task` has raised an exception, and the SDK only waits for its registrations."""
+    graph = asyncio.capture_call_graph(task)
+    frames = [entry.frame for entry in graph.call_stack] if graph else []
+    return any(frame.f_code.co_name == "run_pulumi_func" and frame.f_locals.get("ex") is not None for frame in frames)
 
 
 def _accepts_connections(address: str) -> bool:

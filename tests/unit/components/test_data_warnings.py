@@ -51,6 +51,17 @@ def test_removed_instance_that_is_still_listed_is_reported() -> None:
     assert "deletes it, and its data" in warning
 
 
+@pytest.mark.parametrize(
+    "mistake", [lambda shop: cache("one", shop, replicas=-1), lambda _: pulumi.Config().require("missing")]
+)
+def test_failed_program_reports_no_removal(mistake: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    warnings = []
+    monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
+    with pytest.raises(pulumi.RunError):
+        warnings_of(lambda: mistake(Namespace("shop", instances=["one", "two"]).namespace))
+    assert warnings == []
+
+
 def test_rename_without_the_list_reports_both_names() -> None:
     old, new = warnings_of(lambda: cache("new", Namespace("shop", instances=["old"]).namespace))
     assert "lists old" in old
