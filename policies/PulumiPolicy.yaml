@@ -1,4 +1,5 @@
 description: Security, availability and data safety rules for Valkey on Kubernetes
+version: 0.10.0
 runtime:
   name: python
   options:

@@ -15,7 +15,8 @@ def build_wheel(folder: Path) -> Path:
     # Build from a copy, because the build leaves files in the source tree.
     source = folder / "source"
     generated = shutil.ignore_patterns("__pycache__", "*.egg-info")
-    shutil.copytree(CHECKOUT / "components", source / "components", ignore=generated)
+    for name in ("components", "docs", "policies"):
+        shutil.copytree(CHECKOUT / name, source / name, ignore=generated)
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(CHECKOUT / name, source)
     _uv("build", "--no-build-isolation", "--python", sys.executable, "--out-dir", folder, source)

@@ -73,7 +73,7 @@ def test_installed_package_works_in_another_program(program: Path) -> None:
 def test_installed_package_contains_all_source_files(program: Path) -> None:
     site = program / "site"
     installed = {path.name for path in site.iterdir() if path.is_dir() and not path.name.endswith(".dist-info")}
-    assert installed == {"bin", "valkey_components", "valkeyctl"}
+    assert installed == {"bin", "share", "valkey_components", "valkeyctl"}
     assert [path.name for path in (site / "bin").iterdir()] == ["valkeyctl"]
     assert [path.name for path in site.glob("*.dist-info/licenses/*")] == ["LICENSE"]
     for name in ("valkey_components", "valkeyctl"):
@@ -85,3 +85,12 @@ def test_installed_package_contains_all_source_files(program: Path) -> None:
         assert Path("py.typed") in sources
         missing = {str(path) for path in sources if not (site / name / path).exists()}
         assert missing == set()
+
+
+@pytest.mark.parametrize("name", ["docs", "policies"])
+def test_installed_package_contains_the_policy_pack_and_the_pages_that_messages_name(program: Path, name: str) -> None:
+    def files(root: Path) -> set[Path]:
+        found = (path.relative_to(root) for path in (root / name).rglob("*") if path.is_file())
+        return {path for path in found if "__pycache__" not in path.parts}
+
+    assert files(program / "site" / "share" / "valkey-pulumi") == files(CHECKOUT)

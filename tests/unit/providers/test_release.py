@@ -7,6 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from tests.releases import commits
+from tests.support.package import CHECKOUT
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.instance import OWNER
 from tests.unit.providers.preflight_checks import inputs, refusals
@@ -28,6 +29,7 @@ def record(fake: FakeApi, version: str) -> None:
 
 def test_version_is_printed_and_agrees_with_the_release_in_pods() -> None:
     assert CliRunner().invoke(app, ["--version"]).output == f"valkeyctl {VERSION}\n"
+    assert f"\nversion: {VERSION}\n" in (CHECKOUT / "policies" / "PulumiPolicy.yaml").read_text()
     assert VERSION.startswith(f"{RELEASE}."), "update RELEASE; see CONTRIBUTING.md"
 
 
