@@ -66,7 +66,13 @@ lazy from valkeyctl.kube.api.client import Api, connect
 lazy from valkeyctl.kube.labels import CLUSTER
 lazy from valkeyctl.operations.steps.backup.commands import Backups, describe_contents
 
-app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
+app = typer.Typer(
+    no_args_is_help=True,
+    add_completion=False,
+    pretty_exceptions_enable=False,
+    epilog="The pages under docs/ that messages name are in the checkout, and in share/valkey-pulumi of the Python "
+    "environment.",
+)
 backup_app = typer.Typer(no_args_is_help=True, description="Take, inspect, use and delete backups.")
 app.add_typer(backup_app, name="backup")
 

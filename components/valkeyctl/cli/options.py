@@ -2,9 +2,10 @@
 
 import re
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import typer
+from typer.core import TyperOption
 
 from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 
@@ -89,3 +90,12 @@ Transport = Annotated[
     Literal["portForward", "direct"],
     typer.Option(description="How to connect to the servers. Use direct inside the Kubernetes cluster."),
 ]
+
+
+def _value_type(option: TyperOption, ctx: Any) -> str | None:
+    """Return the type that the help shows beside an option, or None for a flag."""
+    return None if option.is_flag else option.display_type(ctx)
+
+
+# Typer 0.37 shows a flag as if it took a value, as in `--help <bool>`, and has no setting for that.
+TyperOption.display_type_rich = _value_type  # pyright: ignore[reportAttributeAccessIssue]
