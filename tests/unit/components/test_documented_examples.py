@@ -153,3 +153,12 @@ def test_only_a_cache_can_be_flushed_by_applications(use: str, *, may_flush: boo
     selectors = parse_selectors(default["rules"])
     for command, allowed in (("flushall", may_flush), ("flushdb", may_flush), ("set", True)):
         assert any(selector.allows((command, "@all")) for selector in selectors) == allowed, command
+
+
+def test_recipe_gives_every_exporter_both_probes() -> None:
+    recipe = yaml.safe_load(code_block("docs/how-to/customize-pods.md", "Add probes to the exporter", "yaml"))
+    spec = IN_MEMORY | recipe | {"architecture": "failover", "sentinel": recipe}
+    workloads = record_config({"valkey:instances": {"a": spec}}).of("StatefulSet")
+    containers = [one for workload in workloads for one in workload.inputs["spec"]["template"]["spec"]["containers"]]
+    assert [one["name"] for one in containers].count("metrics-exporter") == 2
+    assert all({"readinessProbe", "livenessProbe"} <= one.keys() for one in containers)
