@@ -24,7 +24,6 @@ config:
     resources:
       requests: {cpu: 100m, memory: 512Mi}
       limits: {memory: 512Mi}
-    agent: {image: "python:3.15.2-slim"}
   valkey:instances:
     sessions:
       networking: {tls: {certificate: {secretName: sessions-tls}}}

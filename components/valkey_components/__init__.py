@@ -4,8 +4,8 @@
 failover and Sentinel failover respectively. `ValkeySentinel` is a set of Sentinels that several instances can share.
 `Namespace` creates their namespace, and keeps it in a destroy while it contains retained data.
 
-Each component takes its arguments as a typed dict, or as a frozen pydantic model such as `ClusterArgs`, which
-raises `pydantic.ValidationError` if a plain value is invalid. An argument may be an Output, unless it decides which
+Each component takes its arguments as a typed dict, or as a frozen pydantic model such as `ClusterArgs`. Both
+raise `pulumi.RunError` if a plain value is invalid. An argument may be an Output, unless it decides which
 resources exist, as `shards` does.
 
 See docs/how-to/use-components.md for examples, and docs/reference/stack-config.md for all fields.

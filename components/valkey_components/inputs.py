@@ -23,8 +23,8 @@ from valkeyctl.providers.resources.preflight import Preflight
 from valkeyctl.version import VERSION
 
 from .args.deferred import DeferrableModel, Deferred, UnresolvedError, is_output, is_plain, resolver
-from .args.instance import MISSING_IN_PYTHON, Location
-from .args.validation import Problem, format_errors, render_path
+from .args.instance import Location
+from .args.validation import Model, Problem, invalid_arguments, python_errors, render_path
 from .dependencies import pending_objects
 from .provider import default_namespace
 
@@ -231,14 +231,16 @@ class Inputs[ArgsT: Location]:
         reason = "must not be an Output, because it decides which resources exist"
         if lines := [f"{_key(spec, path)}: {reason}" for path in refused]:
             remedy = "Pass a plain value. A map may contain Outputs for those of its keys that accept them."
-            raise self._invalid([*lines, remedy])
+            raise invalid_arguments(self._subject, [*lines, remedy])
 
     def _refuse_secret_outputs(self, spec: BaseModel, secret: set[Deferred]) -> None:
         if keys := [_key(spec, path) for path, deferred in self._deferred.items() if deferred in secret]:
             problem = f"{', '.join(keys)}: must not contain a secret Output, because {SECRET_ADVICE}."
-            raise self._invalid([problem, "If the value is not confidential, wrap it in `pulumi.Output.unsecret`."])
+            raise invalid_arguments(
+                self._subject, [problem, "If the value is not confidential, wrap it in `pulumi.Output.unsecret`."]
+            )
 
-    async def _resolve(self, spec: BaseModel) -> _Resolution:
+    async def _resolve(self, spec: Model) -> _Resolution:
         """Wait for all Outputs, and validate the arguments with the known ones. Raises pulumi.RunError."""
         resolution = _Resolution()
         known: dict[Deferred, Any] = {}
@@ -257,15 +259,11 @@ class Inputs[ArgsT: Location]:
         resolution.values = {value: _at(validated, path) for path, value in self._deferred.items() if value in known}
         return resolution
 
-    def _validate[ModelT: BaseModel](self, model: type[ModelT], raw: object) -> ModelT:
+    def _validate[ModelT: Model](self, model: type[ModelT], raw: object) -> ModelT:
         try:
             return model.model_validate(raw)
         except ValidationError as error:
-            lines = format_errors(error, model, "", if_missing=MISSING_IN_PYTHON, by_name=True)
-            raise self._invalid(lines) from None
-
-    def _invalid(self, lines: Iterable[str]) -> pulumi.RunError:
-        return pulumi.RunError("\n  ".join((f"{self._subject}: invalid arguments:", *lines)))
+            raise invalid_arguments(self._subject, python_errors(error, model)) from None
 
     async def _evaluate(self, function: Callable[[], object]) -> OutputState:
         resolution = await cast("asyncio.Future[_Resolution]", self._resolution)

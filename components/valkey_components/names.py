@@ -141,6 +141,13 @@ def label_key_problem(key: str) -> str:
     return ""
 
 
+def annotation_key_problem(key: str) -> str:
+    """Return why `key` is not a valid annotation key, or "". Unlike a label's, its prefix may have capitals."""
+    if label_key_problem(key.lower()):
+        return "must be an annotation key, such as example.com/owner, with at most 63 characters after the slash"
+    return ""
+
+
 def label_value_problem(value: str) -> str:
     """Return why `value` is not a valid label or taint value, or "" if it is valid. An empty value is valid."""
     if value and (len(value) > 63 or not _QUALIFIED.fullmatch(value)):

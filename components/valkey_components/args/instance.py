@@ -64,8 +64,8 @@ DEFAULT_REPLICAS = 2
 """The fewest replicas with which a shard survives a crash while a drain replaces one of its Pods (ADR 32)."""
 ONE_REPLICA_RISK = "With 1 and no volumes, a crash during a node drain can lose the data."
 
-#: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
-AGENT_IMAGE = "python:3.15-slim"
+#: A stock Python image; the agent bundle contains all dependencies. A new tag replaces every server Pod.
+AGENT_IMAGE = "python:3.15.2-slim"
 EXPORTER_IMAGE = "oliver006/redis_exporter:v1.99.0"
 _PASSWORD_FLAG = re.compile(r"--?(redis\.password|basic-auth-password)(=|$)")
 
@@ -111,7 +111,7 @@ class Agent(Model):
         default=AGENT_IMAGE,
         description="Image with Python 3.11 or later as `python` on its PATH, with a tag or digest. The agent's code "
         "is mounted from a ConfigMap.",
-        examples=["python:3.15-slim"],
+        examples=[AGENT_IMAGE],
     )
     resources: AgentResources = Field(
         default=AgentResources(requests=Amounts(cpu="50m", memory="64Mi"), limits=Amounts(memory="256Mi")),
@@ -218,10 +218,7 @@ def _persistence_required(on_volumes: str, in_memory: str) -> str:
 
 
 _PERSISTENCE_REQUIRED = _persistence_required("persistence: {size: 1Gi}", "persistence: false")
-#: For each required key, the message that replaces the stack config's in a Python program.
-MISSING_IN_PYTHON: Mapping[Path, str] = {
-    ("persistence",): _persistence_required('"persistence": {"size": "1Gi"},', '"persistence": False,')
-}
+_PERSISTENCE_REQUIRED_IN_PYTHON = _persistence_required('"persistence": {"size": "1Gi"},', '"persistence": False,')
 
 
 class Auth(Model):
@@ -304,6 +301,8 @@ class ComponentSettings(ObjectMetadata, PodSettings):
 
 class InstanceSettings(ComponentSettings):
     """Spec keys that all topologies share."""
+
+    missing_in_python: ClassVar[Mapping[Path, str]] = {("persistence",): _PERSISTENCE_REQUIRED_IN_PYTHON}
 
     #: Whether the servers run in cluster mode.
     cluster_mode: ClassVar[bool] = False

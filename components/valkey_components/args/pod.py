@@ -31,6 +31,7 @@ from valkeyctl.kube.labels import (
 from .deferred import Plain, lazy
 from .scheduling import Scheduling, sentinel_scheduling
 from .validation import (
+    AnnotationKey,
     KubernetesObject,
     LabelKey,
     LabelValue,
@@ -65,9 +66,8 @@ def _except(*reserved: str) -> AfterValidator:
     return checked(lambda key: reason if key in reserved or key.startswith(f"{MANAGER}/") else "")
 
 
-#: A map of annotations.
-StringMap = Mapping[Annotated[str, _except()], Text]
-#: Labels for objects other than Pods, whose labels the API server validates in a dry run.
+Annotations = Mapping[Annotated[AnnotationKey, _except()], Text]
+#: Labels for objects other than Pods.
 ObjectLabels = Mapping[Annotated[LabelKey, _except(*instance_labels(""), SERVICE_LABEL, MANAGED_LABEL)], LabelValue]
 
 
@@ -81,7 +81,7 @@ class ObjectMetadata(Model):
         "created it.",
         examples=[{"team": "payments"}],
     )
-    annotations: Mapping[Annotated[str, _except(FORCE_ANNOTATION)], Text] = Field(
+    annotations: Mapping[Annotated[AnnotationKey, _except(FORCE_ANNOTATION)], Text] = Field(
         default={},
         description="Annotations to add to the same objects as `labels`.",
         examples=[{"example.com/owner": "payments"}],
@@ -172,10 +172,10 @@ class PodCustomization(Model):
         description="Kubernetes volumes to add to the Pods.",
         examples=[[{"name": "scratch", "emptyDir": {}}]],
     )
-    pod_labels: Mapping[Annotated[str, _except(*_RESERVED_LABELS)], Text] | None = Field(
+    pod_labels: Mapping[Annotated[LabelKey, _except(*_RESERVED_LABELS)], LabelValue] | None = Field(
         default=None, description="Labels to add to the Pods.", examples=[{"team": "payments"}]
     )
-    pod_annotations: StringMap | None = Field(
+    pod_annotations: Annotations | None = Field(
         default=None, description="Annotations to add to the Pods.", examples=[{"example.com/owner": "payments"}]
     )
     pod_security_context: Annotated[KubernetesObject, AfterValidator(_pod_security_context)] | None = Field(

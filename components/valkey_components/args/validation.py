@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from itertools import islice
 from types import UnionType
-from typing import Annotated, Any, NoReturn, Self, cast
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, NoReturn, Self, cast
 
+import pulumi
 from pydantic import (
     AfterValidator,
     BaseModel,
@@ -27,7 +28,7 @@ from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError, P
 
 from valkeyctl.kube.api.quantity import quantity
 
-from ..names import label_key_problem, label_value_problem, object_name_problem
+from ..names import annotation_key_problem, label_key_problem, label_value_problem, object_name_problem
 from .deferred import DeferrableModel, UnresolvedError
 
 Path = tuple[str | int, ...]
@@ -342,8 +343,35 @@ def yaml_key(name: str) -> str:
     return to_camel(f"{name}econds" if name.endswith("_s") else name)
 
 
-class Model(DeferrableModel):
-    """Base of all argument models: frozen and strict. Programs use field names, and stack configs camelCase keys."""
+def invalid_arguments(subject: str, lines: Iterable[str]) -> pulumi.RunError:
+    """Return the error for the arguments of a Python program. Pulumi prints it without a traceback."""
+    return pulumi.RunError("\n  ".join((f"{subject}: invalid arguments:", *lines)))
+
+
+def python_errors(error: ValidationError, model: type[Model]) -> list[str]:
+    """Format the errors like `format_errors`, with the advice that fits a Python program."""
+    return format_errors(error, model, "", if_missing=model.missing_in_python, by_name=True)
+
+
+if TYPE_CHECKING:  # A type checker would take the signature of every model from the metaclass.
+    _ModelType = type(BaseModel)
+else:
+
+    class _ModelType(type(BaseModel)):
+        """The metaclass of the models. Only a program's call of a model passes through it, not pydantic's."""
+
+        def __call__(cls, **arguments: Any) -> Any:
+            try:
+                return super().__call__(**arguments)
+            except ValidationError as error:
+                raise invalid_arguments(cls.__name__, python_errors(error, cls)) from None
+
+
+class Model(DeferrableModel, metaclass=_ModelType):
+    """Base of all argument models: frozen and strict. Programs use field names, and stack configs camelCase keys.
+
+    A call with invalid arguments raises pulumi.RunError, and `model_validate` raises pydantic's ValidationError.
+    """
 
     model_config = ConfigDict(
         frozen=True,
@@ -354,6 +382,9 @@ class Model(DeferrableModel):
         validate_by_alias=True,
         hide_input_in_errors=True,  # A misplaced password must not appear in a traceback.
     )
+
+    #: For each required key, the message that replaces the stack config's in a Python program.
+    missing_in_python: ClassVar[Mapping[Path, str]] = {}
 
     def _problems(self) -> Iterable[Problem]:
         """Yield the conflicts between valid keys. To reject the model as a whole, call `fail`."""
@@ -448,6 +479,7 @@ SecretKeyName = Annotated[
 ]
 #: A string that users may forget to quote.
 Text = Annotated[str, BeforeValidator(_quoted)]
+AnnotationKey = Annotated[str, checked(annotation_key_problem)]
 LabelKey = Annotated[str, checked(label_key_problem)]
 LabelValue = Annotated[Text, checked(label_value_problem)]
 Ordinal = Annotated[int, PlainValidator(_ordinal)]

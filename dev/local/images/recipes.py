@@ -179,7 +179,7 @@ def _valkey(tag: str, previous: str) -> Recipe:
 
 
 def _python(name: str, repository: str, tag: str, tags: tuple[str, ...], setup: str = "") -> Recipe:
-    minor = tag.removesuffix("-slim")
+    minor = ".".join(tag.removesuffix("-slim").split(".")[:2])
     program = f"python{minor}"
     return Recipe(
         name=name,
@@ -196,6 +196,7 @@ def _python(name: str, repository: str, tag: str, tags: tuple[str, ...], setup: 
             *(File(f"usr/local/bin/{link}", target=f"/usr/bin/{program}") for link in ("python", "python3")),
         ),
         ask_version=(program, "--version"),
+        stands_for_tag=tag.count(".") == 2,
         tags=tags,
     )
 
@@ -203,7 +204,7 @@ def _python(name: str, repository: str, tag: str, tags: tuple[str, ...], setup: 
 ALL = (
     _valkey("9.1.5", previous="9.1.2"),
     _valkey("8.1.13", previous="8.1.8"),
-    _python("python-3.15", "docker.io/library/python", "3.15-slim", ("{minor}-slim", "{version}-slim")),
+    _python("python-3.15", "docker.io/library/python", "3.15.2-slim", ("{minor}-slim", "{version}-slim")),
     # The upgrade tests deploy earlier releases, with their default.
     _python("python-3.13", "docker.io/library/python", "3.13-slim", ("{minor}-slim", "{version}-slim")),
     # The public image has no bytecode, so each Pod spends a second or more compiling its imports. Most tests use this

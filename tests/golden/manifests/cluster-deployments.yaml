@@ -123,7 +123,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: f1b8900db1da70d8+58fef2504ad74417
+        valkeyctl/revision: 65faeac2dfa20666+8bc0caafc2274703
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -375,7 +375,7 @@ spec:
           value: password
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         livenessProbe:
           failureThreshold: 6
           httpGet:
@@ -585,7 +585,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: f1b8900db1da70d8+58fef2504ad74417
+        valkeyctl/revision: 65faeac2dfa20666+8bc0caafc2274703
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -837,7 +837,7 @@ spec:
           value: password
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         livenessProbe:
           failureThreshold: 6
           httpGet:

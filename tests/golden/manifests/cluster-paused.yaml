@@ -442,7 +442,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 3a880b9ac010c128+69193f7575b743f2
+        valkeyctl/revision: 6c378986f99fbef6+a0f3b0cef8a17adf
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -696,7 +696,7 @@ spec:
           value: password
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         livenessProbe:
           failureThreshold: 6
           httpGet:

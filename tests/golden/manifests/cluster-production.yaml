@@ -278,7 +278,7 @@ spec:
                   fieldPath: metadata.labels['batch.kubernetes.io/job-name']
             - name: HTTPS_PROXY
               value: http://proxy:3128
-            image: registry.example.com/docker-hub/library/python:3.15-slim
+            image: registry.example.com/docker-hub/library/python:3.15.2-slim
             name: job
             resources:
               limits:
@@ -560,7 +560,7 @@ spec:
               value: 'true'
             - name: HTTPS_PROXY
               value: http://proxy:3128
-            image: registry.example.com/docker-hub/library/python:3.15-slim
+            image: registry.example.com/docker-hub/library/python:3.15.2-slim
             name: job
             resources:
               limits:
@@ -1276,7 +1276,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: 03fa486637c56250+ae937dd88fd7ef5b
+        valkeyctl/revision: 0a1a0b4426ac1dd6+ea84fdab4c712eb6
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1567,7 +1567,7 @@ spec:
           value: valkey
         - name: SPEC_MEMORY_LIMIT
           value: '4294967296'
-        image: registry.example.com/docker-hub/library/python:3.15-slim
+        image: registry.example.com/docker-hub/library/python:3.15.2-slim
         livenessProbe:
           failureThreshold: 6
           httpGet:

@@ -395,7 +395,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: ff747a9f9ab579e7+35d938b518edb700
+        valkeyctl/revision: fe8443eec04b6515+c045d96cfd4cc7bf
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -645,7 +645,7 @@ spec:
           value: password
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         livenessProbe:
           failureThreshold: 6
           httpGet:
@@ -852,7 +852,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: ff747a9f9ab579e7+35d938b518edb700
+        valkeyctl/revision: fe8443eec04b6515+c045d96cfd4cc7bf
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1102,7 +1102,7 @@ spec:
           value: password
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         livenessProbe:
           failureThreshold: 6
           httpGet:
@@ -1309,7 +1309,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: ff747a9f9ab579e7+35d938b518edb700
+        valkeyctl/revision: fe8443eec04b6515+c045d96cfd4cc7bf
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1559,7 +1559,7 @@ spec:
           value: password
         - name: SPEC_MEMORY_LIMIT
           value: '268435456'
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         livenessProbe:
           failureThreshold: 6
           httpGet:

@@ -1027,7 +1027,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 29f140cdd3c220e9+4a8bf9b5d6118f7b
+        valkeyctl/revision: 15237376e32d3525+908c07253a44b327
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1295,7 +1295,7 @@ spec:
           value: '268435456'
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         lifecycle:
           postStart:
             exec:
@@ -1515,7 +1515,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: e635defda0c24e2e+1517e0faf3c161b2
+        valkeyctl/revision: 21d739b85cf505dc+87d6e95bfa898d5d
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1783,7 +1783,7 @@ spec:
           value: '268435456'
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         lifecycle:
           postStart:
             exec:

@@ -829,7 +829,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 7ec31a844fb70a96+9437f81e13b76c8f
+        valkeyctl/revision: a23c4f0be4ecdd29+2d5c41bd82ee37fc
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1097,7 +1097,7 @@ spec:
           value: '268435456'
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         lifecycle:
           postStart:
             exec:

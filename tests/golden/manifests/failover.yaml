@@ -309,7 +309,7 @@ spec:
               value: /etc/valkey-system
             - name: VALKEY_TLS
               value: /etc/valkey-tls
-            image: python:3.15-slim
+            image: python:3.15.2-slim
             name: job
             resources:
               limits:
@@ -1695,7 +1695,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 7bc87b19f04bbf28+e9d831ee5aefddcd
+        valkeyctl/revision: a000ec918fefa598+8dd91e101a710b00
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1985,7 +1985,7 @@ spec:
           value: '268435456'
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         lifecycle:
           postStart:
             exec:

@@ -818,7 +818,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 20de29d6c4671fd5+17143612e976a752
+        valkeyctl/revision: 8f4d3ff72e40f1c1+cb2f8c0c43ea1720
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -1082,7 +1082,7 @@ spec:
           value: '268435456'
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         lifecycle:
           postStart:
             exec:

@@ -212,7 +212,7 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.labels['batch.kubernetes.io/job-name']
-            image: python:3.15-slim
+            image: python:3.15.2-slim
             name: job
             resources:
               limits:
@@ -407,7 +407,7 @@ spec:
               value: /backups
             - name: BACKUP_RECORD_VERIFICATION
               value: 'true'
-            image: python:3.15-slim
+            image: python:3.15.2-slim
             name: job
             resources:
               limits:
@@ -1060,7 +1060,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 3d4d23fdec7e45da+455a828124899684
+        valkeyctl/revision: a01b32d1994d98b8+1bcdbb871b69c90b
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1324,7 +1324,7 @@ spec:
           value: '268435456'
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         lifecycle:
           postStart:
             exec:

@@ -217,7 +217,7 @@ spec:
                 secretKeyRef:
                   key: AWS_SECRET_ACCESS_KEY
                   name: import-credentials
-            image: python:3.15-slim
+            image: python:3.15.2-slim
             name: job
             resources:
               limits:
@@ -911,7 +911,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: c54a782f766379d4+4e9011fa8298e9e4
+        valkeyctl/revision: 461f0a615cde0e52+0c8c246cfe5a579f
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1177,7 +1177,7 @@ spec:
           value: '268435456'
         - name: AGENT_HOSTS_FILE
           value: /opt/valkey-code/hosts
-        image: python:3.15-slim
+        image: python:3.15.2-slim
         lifecycle:
           postStart:
             exec:

@@ -103,6 +103,14 @@ def test_stack_passes_its_profile_without_warnings(environment: str, monkeypatch
     assert warnings == []
 
 
+def test_default_images_pass_the_staging_profile() -> None:
+    backup = {"schedule": "never", "destination": {"s3": {"bucket": "backups"}}}
+    config = {"valkey:instances": {"a": {"architecture": "failover", "persistence": False, "backup": backup}}}
+    rules = {rule for rule, _, _ in violations_of("staging", config)}
+    assert "tls" in rules
+    assert not rules & {"image-pinned", "version-patched"}
+
+
 def test_rules_see_the_desired_storage_in_fields_that_pulumi_ignores() -> None:
     def first_of_each_kind(persistence: Config | None) -> list[Resource]:
         instance = {"architecture": "replica", "persistence": persistence or False}

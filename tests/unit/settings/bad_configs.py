@@ -27,6 +27,7 @@ ARCHITECTURES = (
     "must be one of cluster, failover, replica; use failover for Sentinels, or replica with `replicas: 0` for a "
     "single server"
 )
+ANNOTATION = "must be an annotation key, such as example.com/owner, with at most 63 characters after the slash"
 LABEL = "must be a label key, such as disk or example.com/disk, with at most 63 characters after the slash"
 VALUE = (
     "must be a label value: at most 63 letters, digits, hyphens, dots and underscores, starting and ending with a "
@@ -81,6 +82,20 @@ BAD: dict[str, Bad] = {
         '.persistence.class = "fast": unknown key; valid keys: reclaimPolicy, size, storageClassName',
     ),
     "key from Helm": _bad({"commonLabels": {"a": "b"}}, ".commonLabels = {…}: unknown key, did you mean labels?"),
+    "invalid labels of Pods": _bad(
+        {"podLabels": {"my team": "a", "team": "-"}},
+        f'.podLabels.team = "-": {VALUE}',
+        f'.podLabels["my team"] = "my team": {LABEL}',
+    ),
+    "invalid label of Jobs": _bad(
+        {"backup": {"schedule": "never", "destination": {"pvc": {"size": "1Gi"}}, "podLabels": {"team": "-"}}},
+        f'.backup.podLabels.team = "-": {VALUE}',
+    ),
+    "invalid annotation keys": _bad(
+        {"annotations": {"my owner": "a", "Example.com/Owner": "a b"}, "podAnnotations": {"a/b/c": "a"}},
+        f'.annotations["my owner"] = "my owner": {ANNOTATION}',
+        f'.podAnnotations["a/b/c"] = "a/b/c": {ANNOTATION}',
+    ),
     "key with a space": _bad({"my key": 1}, f'["my key"] = 1: {ANY_KEY}'),
     "instance as a string": _bad("three shards", f' = "three shards": {DEFAULTS}'),
     "string for a number": _bad({"shards": "3"}, '.shards = "3": must be an integer'),
@@ -480,7 +495,7 @@ BAD: dict[str, Bad] = {
     # The agent.
     "agent's image without tag": _bad(
         {"agent": {"image": "python"}},
-        '.agent.image = "python": must have a tag or digest to pin the version, such as python:3.15-slim',
+        '.agent.image = "python": must have a tag or digest to pin the version, such as python:3.15.2-slim',
     ),
     "agent memory limit too low": _bad(
         {"agent": {"resources": {"limits": {"memory": "32Mi"}}}},

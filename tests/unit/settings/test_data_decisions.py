@@ -9,7 +9,6 @@ import jsonschema
 import pulumi
 import pytest
 import yaml
-from pydantic import ValidationError
 
 from tests.golden.render import record_config
 from tests.support.markdown import code_block
@@ -106,8 +105,13 @@ def test_sentinels_can_do_without_the_volumes_of_a_default() -> None:
 def test_program_without_persistence_is_refused(args: Any) -> None:
     with pytest.raises(pulumi.RunError, match="persistence: is required"):
         record(lambda: dict(ValkeyReplica("a", args).summary))
-    with pytest.raises(ValidationError, match="persistence: false"):
+    with pytest.raises(pulumi.RunError, match='"persistence": False'):
         ReplicaArgs(**args or {})
+
+
+def test_invalid_model_has_the_error_of_a_dict_and_no_traceback() -> None:
+    with pytest.raises(pulumi.RunError, match=r"ReplicaArgs: invalid arguments:\n  protect = true: is a resource opt"):
+        ReplicaArgs(persistence=False, protect=True)
 
 
 def test_program_can_paste_each_suggested_persistence() -> None:

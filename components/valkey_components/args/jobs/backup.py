@@ -15,7 +15,7 @@ from valkeyctl.kube.labels import JOB_IMAGE_KEYS, backup_name
 
 from ...config.versions import reference_problem
 from ..deferred import Plain, UnresolvedError
-from ..pod import PodCustomization, StringMap
+from ..pod import Annotations, PodCustomization
 from ..resources import Amounts, Resources, VolumeSize
 from ..validation import (
     IfMissing,
@@ -286,7 +286,7 @@ class JobSettings(PodCustomization):
         "a bucket.",
         examples=[f"registry.example.com/{RCLONE_IMAGE}"],
     )
-    service_account_annotations: StringMap | None = Field(
+    service_account_annotations: Annotations | None = Field(
         default=None,
         description="Annotations of the Jobs' ServiceAccount `<instance>-backup`, such as the role of a workload "
         "identity.",

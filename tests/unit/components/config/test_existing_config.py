@@ -1,5 +1,6 @@
 """Settings that users bring from an existing valkey.conf."""
 
+import pulumi
 import pytest
 import yaml
 from pydantic import ValidationError
@@ -31,8 +32,8 @@ def test_reserved_setting_with_the_value_in_use_changes_nothing(
 
 def test_other_reserved_settings_are_listed_in_one_message() -> None:
     with pytest.raises(ValidationError) as raised:
-        ReplicaArgs(
-            persistence=False, config={"port": 6379, "bind": "127.0.0.1", "logfile": "/log", "requirepass": "hunter2"}
+        ReplicaArgs.model_validate(
+            IN_MEMORY | {"config": {"port": 6379, "bind": "127.0.0.1", "logfile": "/log", "requirepass": "hunter2"}}
         )
     (error,) = raised.value.errors()
     assert "delete them" in error["msg"]
@@ -60,12 +61,12 @@ def test_renaming_a_setting_changes_nothing(alias: str, name: str) -> None:
     assert config_data(ReplicaArgs(persistence=False, config={alias: 77})) == config_data(
         ReplicaArgs(persistence=False, config={name: 77})
     )
-    with pytest.raises(ValidationError, match=f"another name for {name}"):
+    with pytest.raises(pulumi.RunError, match=f"another name for {name}"):
         ReplicaArgs(persistence=False, config={alias: 77, name: 78})
 
 
 def test_list_of_reserved_settings_includes_the_names_that_the_user_wrote() -> None:
-    with pytest.raises(ValidationError, match=r"(?s)masterauth.*slave-read-only"):
+    with pytest.raises(pulumi.RunError, match=r"(?s)masterauth.*slave-read-only"):
         ReplicaArgs(
             persistence=False, config={"masterauth": "hunter2", "slave-read-only": False, "slave-priority": 100}
         )
