@@ -1,4 +1,4 @@
-"""Generator of `valkey_components/config/catalog.json`, the directives of each supported Valkey minor version.
+"""Generator of `dataplane/directives/catalog.json`, the directives of each supported Valkey minor version.
 
 Run `python -m dev.tools.generate_catalog` after adding a version to `RELEASES`. A test checks that the file is current.
 
@@ -24,7 +24,7 @@ from dev.local.toolchain import servers
 from valkey_components.config.versions import RELEASES
 from valkeyctl.dataplane.wait import Poll
 
-TARGET = Path(__file__).parents[2] / "components" / "valkey_components" / "config" / "catalog.json"
+TARGET = Path(__file__).parents[2] / "components" / "valkeyctl" / "dataplane" / "directives" / "catalog.json"
 
 # A server exits at the first invalid line. This directive follows every probe, so that the server never starts.
 _INVALID_DIRECTIVE = "no-such-setting-at-all"
@@ -35,7 +35,7 @@ _INT64_MIN, _INT64_MAX = "-9223372036854775808", "9223372036854775807"
 
 @dataclass(frozen=True)
 class VersionCatalog:
-    """The directives of one minor version. `valkey_components.config.versions` describes the three fields."""
+    """The directives of one minor version. `dataplane.directives.catalog` describes the three fields."""
 
     kinds: Mapping[str, str]
     start_only: frozenset[str]

@@ -8,23 +8,11 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, Field
 
 from valkeyctl.dataplane.model import is_external_host
+from valkeyctl.dataplane.spelling import did_you_mean
 
 from ..names import object_name_problem
 from .deferred import Plain
-from .validation import (
-    ON_OR_OFF,
-    LabelKey,
-    Model,
-    Problem,
-    Text,
-    between,
-    checked,
-    did_you_mean,
-    fail,
-    map_or,
-    unique,
-    yaml_key,
-)
+from .validation import ON_OR_OFF, LabelKey, Model, Problem, Text, between, checked, fail, map_or, unique, yaml_key
 
 CLUSTER_IP = "ClusterIP"
 NODE_PORT = "NodePort"

@@ -5,15 +5,16 @@ from typing import Annotated, Any, Literal, cast
 
 from pydantic import Field, PlainValidator, ValidationError
 
+from valkeyctl.dataplane.directives.catalog import SETTINGS
+from valkeyctl.dataplane.directives.reserved import reserved_reason
+from valkeyctl.dataplane.directives.values import LEGACY_NAMES
+from valkeyctl.dataplane.spelling import did_you_mean
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 
-from ..config.reserved import reserved_reason
-from ..config.validate import LEGACY_NAMES
-from ..config.versions import SETTINGS
 from .cluster import ClusterArgs, ClusterSettings
 from .replication import FailoverArgs, FailoverSettings, ReplicaArgs, ReplicaSettings
 from .sentinel import SENTINEL_POD_KEYS
-from .validation import Model, Path, Problem, did_you_mean, error_with, fail, raise_problems, unknown_key
+from .validation import Model, Path, Problem, error_with, fail, raise_problems, unknown_key
 
 #: Mutually exclusive keys. An instance that sets one does not inherit the default of the other.
 _ALTERNATIVE_KEYS = {"version": "image", "image": "version"}

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, cast
 import pulumi
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 
+from valkeyctl.dataplane.directives.values import MIN_BYTES, memory_bytes
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES
@@ -44,7 +45,6 @@ from .standby import Standby, standby_problems
 from .users import ConnectionSecret, UserPasswords, Users
 from .validation import (
     ABSENT,
-    MIN_BYTES,
     Model,
     ObjectName,
     Path,
@@ -54,7 +54,6 @@ from .validation import (
     between,
     checked,
     fail,
-    memory_bytes,
     raise_problems,
     size_bytes,
     until_unresolved,

@@ -5,10 +5,12 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
+from valkeyctl.dataplane.spelling import did_you_mean
+
 from ..manifests.monitoring.alerts import ALERT_NAMES, RULE_LABELS
 from .deferred import Plain
 from .pod import ObjectLabels
-from .validation import Model, Text, checked, did_you_mean, fail, matching
+from .validation import Model, Text, checked, fail, matching
 
 
 def _alert_label_problem(key: str) -> str:

@@ -6,10 +6,11 @@ from typing import Annotated, ClassVar
 
 from pydantic import Field, PlainValidator
 
+from valkeyctl.dataplane.directives.values import MAX_MEMORY, MIN_BYTES
 from valkeyctl.kube.api.quantity import quantity
 
 from ..config.validate import MIN_SERVER_MEMORY
-from .validation import MAX_MEMORY, MIN_BYTES, Model, Problem, fail, size_bytes
+from .validation import Model, Problem, fail, size_bytes
 
 _MISSPELLED_SIZE = re.compile(
     r"(?P<number>\d{1,19}(\.\d+)?) ?(?P<prefix>[mgt])(?P<binary>i)?b?", re.IGNORECASE | re.ASCII

@@ -6,7 +6,6 @@ import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from difflib import get_close_matches
 from itertools import islice
 from types import UnionType
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, NoReturn, Self, cast
@@ -26,6 +25,7 @@ from pydantic.alias_generators import to_camel
 from pydantic.fields import FieldInfo
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError, PydanticUndefined
 
+from valkeyctl.dataplane.spelling import did_you_mean
 from valkeyctl.kube.api.quantity import quantity
 
 from ..names import annotation_key_problem, label_key_problem, label_value_problem, object_name_problem
@@ -112,13 +112,6 @@ def fail(reason: str) -> NoReturn:
     raise _rule(reason)
 
 
-def did_you_mean(word: str, words: Iterable[str]) -> str:
-    """Return the suffix ", did you mean …?" with the closest match for `word`, or "" if none is close."""
-    by_normalized = {_normalize(candidate): candidate for candidate in words}
-    close = get_close_matches(_normalize(_SYNONYMS.get(word, word)), by_normalized, n=1, cutoff=0.6)
-    return f", did you mean {by_normalized[close[0]]}?" if close else ""
-
-
 def unknown_key(key: str, keys: Collection[str]) -> str:
     """Return the message for an unknown key, with the closest valid key, or with all of them if none is close."""
     if key == "serviceAccountName":
@@ -132,7 +125,7 @@ def unknown_key(key: str, keys: Collection[str]) -> str:
         return "must be nested, as in `resources: {limits: {memory: …}}`"
     if key == "certificates" and "certificate" in keys:  # The spelling of valkey-operator.
         return "unknown key; write certificate.secretName instead of certificates.server.secretName"
-    return f"unknown key{did_you_mean(key, keys) or '; valid keys: ' + ', '.join(sorted(keys))}"
+    return f"unknown key{did_you_mean(_SYNONYMS.get(key, key), keys) or '; valid keys: ' + ', '.join(sorted(keys))}"
 
 
 def format_errors(
@@ -290,18 +283,6 @@ def _format_value(value: object, *, hide: bool) -> str:
     return f" = {text}" if len(text) <= _MAX_VALUE_LENGTH else f" = {text[: _MAX_VALUE_LENGTH - 1]}…"
 
 
-def _normalize(word: str) -> str:
-    return re.sub(r"[-_\s]", "", word).lower()
-
-
-_MEMORY = re.compile(r"(\d+)(b|kb?|mb?|gb?)?", re.IGNORECASE | re.ASCII)
-_MEMORY_UNITS = {"b": 1, "k": 10**3, "kb": 2**10, "m": 10**6, "mb": 2**20, "g": 10**9, "gb": 2**30}
-#: Minimum size of memory or a volume. A smaller value means that the unit is missing.
-MIN_BYTES = 2**20
-#: The largest memory value that the server can represent.
-MAX_MEMORY = 2**63 - 1
-
-
 def size_bytes(text: str) -> int:
     """Parse a Kubernetes quantity of memory or storage into bytes.
 
@@ -312,22 +293,6 @@ def size_bytes(text: str) -> int:
         hint = f"; m means milli, did you mean {text[:-1]}Mi?" if text.endswith("m") and value * 1000 >= 1 else ""
         raise ValueError(f"less than one byte{hint}")
     return int(value)
-
-
-def memory_bytes(text: str) -> int:
-    """Parse a `valkey.conf` memory value, such as "100mb", "1gb" or "1048576", into bytes.
-
-    As in Valkey, k, m and g are powers of 1000, and kb, mb and gb are powers of 1024. Raises ValueError if the value is
-    invalid or too large.
-    """
-    match = _MEMORY.fullmatch(text)
-    if not match:
-        hint = " (Valkey has no Mi or Gi; mb and gb are powers of 1024)" if text.endswith("i") else ""
-        raise ValueError(f"must be a Valkey memory value, such as 100mb, 1gb or 1048576{hint}")
-    value = int(match[1]) * _MEMORY_UNITS[(match[2] or "b").lower()]
-    if value > MAX_MEMORY:
-        raise ValueError("is too large for a Valkey memory value")
-    return value
 
 
 #: Keys that follow the Sentinel documentation, although the name then has no unit.

@@ -9,6 +9,15 @@ from pathlib import PurePosixPath
 
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, VOLUME
+from valkeyctl.dataplane.directives.catalog import Catalog
+from valkeyctl.dataplane.directives.reserved import (
+    CLUSTER_MODE,
+    PROCESS,
+    REPLICATION,
+    SHUTDOWN_TIMEOUT_S,
+    reserved_reason,
+)
+from valkeyctl.dataplane.directives.values import ALIASES, canonical, memory_bytes, value_problem
 from valkeyctl.dataplane.memory_budget import (
     MAXMEMORY,
     MIB,
@@ -23,11 +32,10 @@ from valkeyctl.operations.inputs.instance import StartInputs
 from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting
 from ..args.replication import ReplicationSettings
-from ..args.validation import memory_bytes, size_bytes
+from ..args.validation import size_bytes
 from ..manifests.network import tls
-from .reserved import CLUSTER_MODE, PROCESS, REPLICATION, SHUTDOWN_TIMEOUT_S, reserved_reason
-from .validate import ALIASES, canonical, is_applied, value_problem
-from .versions import Catalog, catalog_of, image_of, is_at_least, is_supported_release, older_minor_versions
+from .validate import is_applied
+from .versions import catalog_of, image_of, is_at_least, is_supported_release, older_minor_versions
 
 #: Default `min-replicas-max-lag`, the same as Valkey's.
 MAX_LAG_S = 10

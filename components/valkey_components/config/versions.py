@@ -1,35 +1,15 @@
-"""Supported Valkey versions, their images, and the directives of each."""
+"""Supported Valkey versions and their images."""
 
-import json
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
-from functools import cache
-from pathlib import Path
 
+from valkeyctl.dataplane.directives.catalog import NEWEST, OLDEST, Catalog, catalog_of_version
 from valkeyctl.operations.inputs.advisories import advisory_warnings
-
-# Generated from real servers by `python -m dev.tools.generate_catalog`; do not edit it by hand (ADR 19).
-_CATALOG = json.loads(Path(__file__).with_name("catalog.json").read_text(encoding="utf-8"))
-
-SETTINGS: dict[str, dict[str, str]] = {version: entry["kinds"] for version, entry in _CATALOG.items()}
-"""For each minor version, the kind of each configuration directive.
-
-The kinds are `bool`, `text`, `memory-or-percent`, `enum` followed by its choices, `int` and `memory` followed by their
-minimum and maximum if the server reports them, and `special` for a directive with its own syntax.
-"""
-START_ONLY: dict[str, frozenset[str]] = {version: frozenset(entry["startOnly"]) for version, entry in _CATALOG.items()}
-"""For each minor version, the directives that `CONFIG SET` rejects, so that a change needs a restart."""
-DEFAULTS: dict[str, dict[str, str]] = {version: entry["defaults"] for version, entry in _CATALOG.items()}
-"""For each minor version, the default value of each directive that `CONFIG SET` accepts."""
 
 REPOSITORY = "valkey/valkey"
 #: Minor version → the release that it selects.
 RELEASES = {"8.0": "8.0.14", "8.1": "8.1.13", "9.0": "9.0.9", "9.1": "9.1.5"}
 DEFAULT_VERSION = "9.1"
-#: The oldest and the newest supported minor version.
-OLDEST: tuple[int, int] = (8, 0)
-NEWEST: tuple[int, int] = (9, 1)
 SUPPORTED = f"Valkey {OLDEST[0]}.{OLDEST[1]} to {NEWEST[0]}.{NEWEST[1]}"
 
 _RELEASE = re.compile(r"((?:0|[1-9]\d*)\.(?:0|[1-9]\d*))(?:\.(?:0|[1-9]\d*))?")
@@ -138,30 +118,9 @@ def aof_checks_acl(image: str) -> bool:
     return _numbers(version_label(image) or "0") < (9, 1, 2)
 
 
-@dataclass(frozen=True)
-class Catalog:
-    """The directives of one server: its entries in `SETTINGS`, `START_ONLY` and `DEFAULTS`."""
-
-    kinds: dict[str, str]
-    start_only: frozenset[str]
-    defaults: dict[str, str]
-
-
-@cache
 def catalog_of(image: str) -> Catalog:
-    """Return the directives that the image's server supports.
-
-    For a newer version, return those of `NEWEST`. For any other that is not in the catalog, return the union of all
-    known versions: rejecting a valid directive would be worse than detecting an invalid one when the server starts,
-    and an unnecessary Pod replacement is better than a setting without effect.
-    """
-    minor = f"{NEWEST[0]}.{NEWEST[1]}" if is_newer_than_catalog(image) else minor_version_of(image)
-    minors = [minor] if minor in SETTINGS else sorted(SETTINGS, key=_numbers)
-    return Catalog(
-        kinds={name: kind for minor in minors for name, kind in SETTINGS[minor].items()},
-        start_only=frozenset(name for minor in minors for name in START_ONLY[minor]),
-        defaults={name: value for minor in minors for name, value in DEFAULTS[minor].items()},
-    )
+    """Return the directives that the image's server supports."""
+    return catalog_of_version(version_of(image))
 
 
 def older_minor_versions(image: str) -> tuple[str, ...]:

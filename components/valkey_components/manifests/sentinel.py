@@ -5,6 +5,7 @@ from hashlib import sha1
 from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, RULES_ON_SENTINELS, User, render_users
+from valkeyctl.dataplane.directives.reserved import DATA_DIR
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, sentinel
 from valkeyctl.dataplane.settings import directive
 from valkeyctl.kube.labels import (
@@ -28,7 +29,6 @@ from ..args.access import Access
 from ..args.resources import Amounts
 from ..args.sentinel import DEFAULT_RESOURCES, Sentinel, SentinelArgs, SentinelResources
 from ..args.validation import size_bytes
-from ..config.reserved import DATA_DIR
 from .metadata import Identity
 from .network.services import pod_service_spec
 from .network.tls import MOUNT, client_auth_directive, listener_directives, volume

@@ -21,10 +21,10 @@ from valkey_components.args.deferred import nested_model
 from valkey_components.args.pod import PodSettings
 from valkey_components.args.validation import IntegerRange
 from valkey_components.config.render import CLUSTER_DEFAULTS, SLOT_MIGRATION_DEFAULTS
-from valkey_components.config.reserved import fixed_values, reserved_reason
-from valkey_components.config.validate import LEGACY_NAMES
-from valkey_components.config.versions import DEFAULTS, SETTINGS, START_ONLY
 from valkey_components.settings import Kubernetes, StackConfig
+from valkeyctl.dataplane.directives.catalog import DEFAULTS, SETTINGS, START_ONLY
+from valkeyctl.dataplane.directives.reserved import fixed_values, reserved_reason
+from valkeyctl.dataplane.directives.values import LEGACY_NAMES
 from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES
 
 from .schema_hints import (

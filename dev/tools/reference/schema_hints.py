@@ -16,11 +16,12 @@ from valkey_components.args.networking import MAX_CLUSTER_DOMAIN
 from valkey_components.args.sentinel import SentinelSettings
 from valkey_components.args.users import COMMAND
 from valkey_components.args.validation import SECRET_KEY, KubernetesObject, ObjectName, ShortString
-from valkey_components.config.validate import NARROWER_RANGES
-from valkey_components.config.versions import NEWEST, RELEASES
+from valkey_components.config.versions import RELEASES
 from valkey_components.manifests.monitoring.alerts import ALERT_NAMES
 from valkey_components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
 from valkeyctl.dataplane.auth.users import MAX_NAME_LENGTH
+from valkeyctl.dataplane.directives.catalog import NEWEST
+from valkeyctl.dataplane.directives.values import NARROWER_RANGES
 from valkeyctl.dataplane.model import MAX_REPLICAS
 
 Schema = dict[str, Any]

@@ -27,10 +27,11 @@ from valkey_components.args.replication import AutomaticFailover
 from valkey_components.args.resources import Resources
 from valkey_components.args.sentinel import SentinelArgs
 from valkey_components.config.render import NODE_TIMEOUT_MS, base_file, live_file
-from valkey_components.config.reserved import RESERVED, RESERVED_FOR_REPLICATION, reserved_reason
-from valkey_components.config.validate import LEGACY_NAMES
-from valkey_components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of
+from valkey_components.config.versions import RELEASES, image_of
 from valkey_components.settings import Kubernetes
+from valkeyctl.dataplane.directives.catalog import SETTINGS, START_ONLY
+from valkeyctl.dataplane.directives.reserved import RESERVED, RESERVED_FOR_REPLICATION, reserved_reason
+from valkeyctl.dataplane.directives.values import LEGACY_NAMES
 
 from .schema import models_in
 

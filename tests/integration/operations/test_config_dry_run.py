@@ -24,7 +24,7 @@ from tests.unit.operations.dry_runs import GOOD, dry_run
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
 from valkey_components import ClusterArgs
 from valkey_components.config.render import settings_input, start_input
-from valkey_components.config.versions import SETTINGS
+from valkeyctl.dataplane.directives.catalog import SETTINGS
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.settings import loadmodule_directive
 from valkeyctl.kube.records.serialization import encode

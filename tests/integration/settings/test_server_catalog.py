@@ -14,14 +14,10 @@ from tests.support.core import each_version
 from tests.support.specs import IN_MEMORY
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import base_file, live_file, settings_input
-from valkey_components.config.reserved import (
-    RESERVED,
-    UNLISTED_DIRECTIVES,
-    fixed_values,
-    reserved_reason,
-)
-from valkey_components.config.validate import ALIASES, canonical, value_problem
-from valkey_components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
+from valkey_components.config.versions import RELEASES
+from valkeyctl.dataplane.directives.catalog import DEFAULTS, SETTINGS, START_ONLY
+from valkeyctl.dataplane.directives.reserved import RESERVED, UNLISTED_DIRECTIVES, fixed_values, reserved_reason
+from valkeyctl.dataplane.directives.values import ALIASES, canonical, value_problem
 from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES, changed_settings, directive, read_directives
 
 pytestmark = pytest.mark.core

@@ -17,8 +17,8 @@ from dev.tools.reference.setting_meanings import MEANINGS, SETTING_EXAMPLES
 from tests.support.specs import IN_MEMORY, in_memory
 from tests.unit.settings.bad_configs import BAD
 from valkey_components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, keys_of
-from valkey_components.config.versions import SETTINGS
 from valkey_components.settings import parse
+from valkeyctl.dataplane.directives.catalog import SETTINGS
 
 CHECKOUT = Path(__file__).parents[3]
 REFERENCE = CHECKOUT / "docs" / "reference"

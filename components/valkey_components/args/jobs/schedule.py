@@ -6,7 +6,9 @@ from itertools import pairwise
 
 from cronsim import CronSim, CronSimError
 
-from ..validation import did_you_mean, fail
+from valkeyctl.dataplane.spelling import did_you_mean
+
+from ..validation import fail
 
 # Source: https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/#schedule-syntax.
 _MACROS = {

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, Union, cast, get_args, get_origin, get_ty
 import pulumi
 import pulumi_kubernetes as kubernetes
 
+from valkeyctl.dataplane.spelling import did_you_mean
 from valkeyctl.kube.labels import CONTAINER_KEYS, DATA_VOLUME, EXPORTER_CONTAINER, JOB_IMAGE_KEYS, TLS_VOLUME
 
 from ...args.pod import PodCustomization, PodSettings, root_problems
 from ...args.scheduling import Scheduling
-from ...args.validation import Path, Problem, did_you_mean, render_path
+from ...args.validation import Path, Problem, render_path
 from ...config.versions import in_registry
 
 if TYPE_CHECKING:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
 from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE, HOSTS_VARIABLE, METRICS_PORT, VOLUME_VARIABLE
+from valkeyctl.dataplane.directives.reserved import DATA_DIR
 from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
 from valkeyctl.kube.labels import (
     AGENT_CONTAINER,
@@ -39,7 +40,6 @@ from ...args.networking import Networking
 from ...args.resources import Resources
 from ...args.validation import SecretKey
 from ...config.render import Settings, grace_period_s, memory_limit
-from ...config.reserved import DATA_DIR
 from ...config.versions import aof_checks_acl
 from ..metadata import RESTART_ANNOTATION, Identity
 from ..network import tls

@@ -4,7 +4,7 @@ from fractions import Fraction
 
 import pytest
 
-from valkey_components.args.validation import memory_bytes
+from valkeyctl.dataplane.directives.values import memory_bytes
 from valkeyctl.kube.api.quantity import quantity
 
 

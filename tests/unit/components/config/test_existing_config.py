@@ -10,8 +10,8 @@ from tests.unit.components.recording import declare
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.args.instance import config_warnings
 from valkey_components.config.render import config_data, settings_input
-from valkey_components.config.reserved import fixed_values
 from valkeyctl.agent.files import BASE, LIVE
+from valkeyctl.dataplane.directives.reserved import fixed_values
 from valkeyctl.dataplane.settings import directive, is_partly_reported, same_value
 
 TLS = {"networking": {"tls": {"certificate": {"secretName": "tls"}}}}

@@ -7,7 +7,7 @@ import pytest
 from tests.support.specs import IN_MEMORY
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import config_data, headroom_warning, persists_data, volume_warning
-from valkey_components.config.versions import DEFAULTS, START_ONLY
+from valkeyctl.dataplane.directives.catalog import DEFAULTS, START_ONLY
 
 MIGRATION_LIMIT = "slot-migration-max-failover-repl-bytes"
 SAVE_BEHAVIOR = "cluster-config-save-behavior"

@@ -5,10 +5,7 @@ import pytest
 from valkey_components import ClusterArgs
 from valkey_components.config.render import start_input
 from valkey_components.config.versions import (
-    NEWEST,
-    OLDEST,
     RELEASES,
-    SETTINGS,
     catalog_of,
     image_of,
     image_problem,
@@ -16,6 +13,7 @@ from valkey_components.config.versions import (
     version_of,
     version_problem,
 )
+from valkeyctl.dataplane.directives.catalog import NEWEST, OLDEST, SETTINGS
 
 
 def test_bounds_are_those_of_the_releases() -> None:

@@ -1,0 +1,1 @@
+"""The rules for `valkey.conf` directives, which the spec and `valkeyctl config set` share. Pure."""
