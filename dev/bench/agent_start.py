@@ -70,7 +70,7 @@ def build_bundle(file: Path) -> Path:
     file.write_bytes(build(Path(valkeyctl.__file__).parent).content)
     # A real agent reads no kubeconfig, so it does not pay for PyYAML. The fake API server's kubeconfig is JSON.
     with zipfile.ZipFile(file, "a") as archive:
-        archive.writestr("yaml.py", "from json import loads as safe_load")
+        archive.writestr("yaml.py", "import json\nCSafeLoader = None\ndef load(text, _): return json.loads(text)")
     return file
 
 

@@ -28,6 +28,13 @@ from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads
 from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
+# `create_topology` loads those of this Pod, before any thread starts.
+lazy from valkeyctl.agent.failover.lease.mode import LeaseFailover
+lazy from valkeyctl.agent.failover.manual import ManualMode
+lazy from valkeyctl.agent.failover.sentinel.mode import SentinelMode
+lazy from valkeyctl.agent.topology.cluster import ClusterAgent
+lazy from valkeyctl.agent.topology.replication import ReplicationAgent
+
 HEARTBEAT_S = 10.0
 """Seconds without a heartbeat after which a thread counts as stuck. Threads that use the API server get longer."""
 FAILURE_CHECK_S = 1.0
@@ -107,25 +114,15 @@ class Agent:
 def create_topology(environment: Environment, log: Log) -> AgentTopology:
     """Create the parts of this Pod's topology and failover mode.
 
-    The imports are local, so that a Pod loads only the modules that it needs. The server cannot start until Python has
+    The imports are lazy, so that a Pod loads only the modules that it needs. The server cannot start until Python has
     compiled them (ADR 11). Raises OSError if the shared volume cannot be used.
     """
     if environment.architecture == CLUSTER:
-        from valkeyctl.agent.topology.cluster import ClusterAgent  # noqa: PLC0415
-
         return ClusterAgent(environment, log)
-    from valkeyctl.agent.topology.replication import ReplicationAgent  # noqa: PLC0415
-
     if environment.architecture == FAILOVER:
-        from valkeyctl.agent.failover.sentinel.mode import SentinelMode  # noqa: PLC0415
-
         return ReplicationAgent(environment, log, SentinelMode)
     if environment.automatic_failover_s is not None:
-        from valkeyctl.agent.failover.lease.mode import LeaseFailover  # noqa: PLC0415
-
         return ReplicationAgent(environment, log, LeaseFailover)
-    from valkeyctl.agent.failover.manual import ManualMode  # noqa: PLC0415
-
     return ReplicationAgent(environment, log, ManualMode)
 
 

@@ -1,10 +1,13 @@
 """The modules that an agent imports before its server may start. Every new Pod has to compile them (ADR 11)."""
 
+import re
 import subprocess
 import sys
 from importlib.util import find_spec
 
 import pytest
+
+from tests.support.bundle import agent_bundle
 
 ON_FIRST_USE = (
     "agent.reconcile.heal",
@@ -37,3 +40,17 @@ def test_a_start_imports_neither_repairs_nor_other_topologies(needed: list[str],
     forbidden = {f"valkeyctl.{name}" for name in (*ON_FIRST_USE, *unneeded)}
     assert not forbidden.intersection(output.split())
     assert all(map(find_spec, forbidden)), "a listed module was renamed"
+
+
+def test_no_code_that_protects_data_is_imported_lazily() -> None:
+    """A failover, a fence or a preStop hook must not wait for the compiler. `main` loads its own at the start."""
+    protective = re.compile(r"agent\W(failover|memory|readiness|recovery|shutdown|startup|write_pause)\b")
+    lazy = [
+        f"{path}: {line}"
+        for path, source in agent_bundle().files.items()
+        if path != "valkeyctl/agent/main.py"
+        for line in source.splitlines()
+        if line.startswith("lazy ")
+    ]
+    assert lazy
+    assert list(filter(protective.search, lazy)) == []

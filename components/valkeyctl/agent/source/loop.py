@@ -3,7 +3,6 @@
 import json
 import threading
 import time
-from typing import TYPE_CHECKING
 
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
@@ -12,9 +11,7 @@ from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.source.report import Demand
 from valkeyctl.agent.threads import Worker
 from valkeyctl.kube.records.serialization import encode
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.source.follower import SourceFollower
+lazy from valkeyctl.agent.source.follower import SourceFollower
 
 SOURCE_INTERVAL_S = 1.0
 """Seconds between passes that no request has started."""
@@ -52,8 +49,6 @@ class SourceLoop:
 
     def _run_pass(self) -> None:
         if self._follower is None:
-            from valkeyctl.agent.source.follower import SourceFollower  # noqa: PLC0415
-
             self._follower = SourceFollower(self._local, self._reporter, self._group)
         began_at = time.monotonic()
         requested, self._requested = self._requested, False

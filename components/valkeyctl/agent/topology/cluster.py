@@ -33,6 +33,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus
+lazy from valkeyctl.agent.reconcile import cluster
 
 
 class ClusterReconcilePolicy(ReconcilePolicy):
@@ -50,14 +51,10 @@ class ClusterReconcilePolicy(ReconcilePolicy):
 
     def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
         """Repair the cluster, or check its placement."""
-        from valkeyctl.agent.reconcile import cluster  # noqa: PLC0415
-
         return cluster.repair(context, state.as_cluster, status)
 
     def placement_needs_lease(self, api: Api, state: DesiredState, primaries: frozenset[Member]) -> bool:
         """Return whether the placement of the `primaries` needs a reconcile. See `ReconcilePolicy`."""
-        from valkeyctl.agent.reconcile import cluster  # noqa: PLC0415
-
         if state.cluster is None:
             return False  # The name now belongs to an instance of another topology.
         return cluster.placement_needs_lease(api, self._environment, state.as_cluster, primaries)

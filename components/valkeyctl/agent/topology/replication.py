@@ -38,6 +38,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records import delegation
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus, read_status
+lazy from valkeyctl.agent.reconcile import heal, replication
 
 
 @dataclass
@@ -67,8 +68,6 @@ class ReplicationReconcilePolicy(ReconcilePolicy):
 
     def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
         """Recreate deleted EndpointSlices, and repair the group."""
-        from valkeyctl.agent.reconcile import heal, replication  # noqa: PLC0415
-
         replication.recreate_endpoints(context, state.as_group)
         reporter = heal.ReconcileReporter.begin(context, state.as_group, status)
         return heal.heal(replication.ReplicationHealer(reporter, self.status, self.group, self.mode), reporter)

@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import Any, cast
 from urllib.parse import quote, urlsplit
 
+lazy import yaml  # Agents use no kubeconfig, and do not have PyYAML.
+
 from valkeyctl.kube.api.errors import KubeconfigError
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -193,8 +195,6 @@ def _load(path: Path) -> dict[str, Any]:
 
 
 def _parse(contents: str | bytes, where: str) -> dict[str, Any]:
-    import yaml  # noqa: PLC0415 - agents use no kubeconfig and do not have PyYAML
-
     try:
         # kubectl's parser is a port of libyaml. PyYAML's own rejects tabs, as in indented JSON.
         document: object = yaml.load(contents, yaml.CSafeLoader)

@@ -8,6 +8,7 @@ from urllib.parse import unquote, urlsplit
 import urllib3
 from urllib3.exceptions import InsecureRequestWarning
 from urllib3.util.ssl_ import ALPN_PROTOCOLS
+lazy from urllib3.contrib.socks import SOCKSProxyManager  # Agents do not have PySocks.
 
 from valkeyctl.dataplane.connection.tls import load_pair
 from valkeyctl.kube.api.errors import KubeconfigError
@@ -77,8 +78,6 @@ def create_pool(target: ApiTarget, client: ClientCertificate | None = None) -> u
     username = unquote(url.username or "")
     password = unquote(url.password or "")
     if url.scheme in SOCKS_SCHEMES:
-        from urllib3.contrib.socks import SOCKSProxyManager  # noqa: PLC0415 - agents do not have PySocks
-
         # As for kubectl, the proxy resolves the server's name.
         return SOCKSProxyManager(url._replace(scheme="socks5h").geturl(), username, password, **settings)
     if url.scheme == "https":
