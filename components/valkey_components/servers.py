@@ -32,6 +32,7 @@ from valkeyctl.kube.records.desired_state import (
     ConnectionSecretSpec,
 )
 from valkeyctl.kube.records.serialization import encode
+from valkeyctl.operations.inputs.agent_image import needs_dry_run
 from valkeyctl.operations.inputs.instance import CheckInputs, PodTemplate, TlsInputs
 from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
@@ -262,9 +263,8 @@ class Servers[ArgsT: Args]:
                 lambda: tuple(PodTemplate(name, "", spec()) for name, spec in self.cron_jobs().items())
             ),
             start=field(lambda: start_input(args)),
-            dry_run_placement=field(
-                lambda: dry_run_placement(args.scheduling, self._template()) if start_input(args) else None
-            ),
+            agent_image=field(lambda: args.agent.image if needs_dry_run(args.agent.image) else None),
+            dry_run_placement=field(self._dry_run_placement),
             tls=field(self.tls_input),
             allow_downtime=args.may_stop_pods,
             client_secret=field(lambda: {"secretName": self.password.name, "key": self.password.key}),
@@ -272,6 +272,10 @@ class Servers[ArgsT: Args]:
             spec_digest=self.inputs.digest(),
         )
         return {**update, **checks}
+
+    def _dry_run_placement(self) -> dict[str, object] | None:
+        has_dry_run = start_input(self.args) is not None or needs_dry_run(self.args.agent.image)
+        return dry_run_placement(self.args.scheduling, self._template()) if has_dry_run else None
 
     def tls_input(self) -> TlsInputs | None:
         """Return the `tls` input of `Preflight` and `IssuedCertificate`."""

@@ -10,9 +10,10 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from valkey_components.args.instance import AGENT_IMAGE, EXPORTER_IMAGE
+from valkey_components.args.instance import EXPORTER_IMAGE
 from valkey_components.args.jobs.backup import RCLONE_IMAGE
 from valkey_components.config.versions import RELEASES, image_of
+from valkeyctl.operations.inputs.agent_image import AGENT_IMAGE
 
 _STACKS = Path(__file__).parents[2] / "stacks"
 _IMAGE_IN_STACK = re.compile(r'[iI]mage: "([^"@]+)')

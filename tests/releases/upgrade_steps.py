@@ -1,10 +1,11 @@
-"""The edits of a stack config that the changelog asks for in an upgrade from 0.7 or 0.8, and their reversal."""
+"""The edits of a stack config that the changelog asks for in an upgrade from 0.7 or later, and their reversal."""
 
 import copy
 from collections.abc import Mapping
 from typing import Any
 
 from valkey_components.args.defaults import with_defaults
+from valkeyctl.operations.inputs.agent_image import AGENT_IMAGE, python_problem
 
 
 def upgraded(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -16,6 +17,8 @@ def upgraded(config: Mapping[str, Any]) -> dict[str, Any]:
             instances[name]["persistence"] = False
         if effective.get("backup") and not effective["backup"].get("schedule"):
             instances[name].setdefault("backup", {})["schedule"] = "never"
+        if python_problem((effective.get("agent") or {}).get("image", "")):
+            instances[name].setdefault("agent", {})["image"] = AGENT_IMAGE
     return result
 
 

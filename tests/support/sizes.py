@@ -12,6 +12,7 @@ from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import KEY, render_desired_state
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, render_status
 from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE
+from valkeyctl.providers.bundle.packing import compress
 
 CONFIG_MAP_LIMIT = 1 << 20
 LONGEST_NAME = "n" * 47
@@ -57,6 +58,6 @@ def written_config_maps(shards: int, replicas: int) -> dict[str, int]:
         "desired state": data_bytes({KEY: render_desired_state(desired)}),
         # The history holds the primaries a second time.
         "status": data_bytes({**rendered, "history": rendered["primaries"]}),
-        "agent bundle": len(agent_bundle(BUNDLE_FILE).compressed),
-        "Job bundle": len(agent_bundle(JOB_BUNDLE_FILE).compressed),
+        "agent bundle": len(compress(agent_bundle(BUNDLE_FILE).content)),
+        "Job bundle": len(compress(agent_bundle(JOB_BUNDLE_FILE).content)),
     }

@@ -17,6 +17,7 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES
 from valkeyctl.kube import labels
+from valkeyctl.operations.inputs.agent_image import AGENT_IMAGE, python_problem
 from valkeyctl.providers import Connection
 
 from ..config import validate
@@ -63,8 +64,6 @@ DEFAULT_REPLICAS = 2
 """The fewest replicas with which a shard survives a crash while a drain replaces one of its Pods (ADR 32)."""
 ONE_REPLICA_RISK = "With 1 and no volumes, a crash during a node drain can lose the data."
 
-#: A stock Python image; the agent bundle contains all dependencies. A new tag replaces every server Pod.
-AGENT_IMAGE = "python:3.15.2-slim"
 EXPORTER_IMAGE = "oliver006/redis_exporter:v1.99.0"
 _PASSWORD_FLAG = re.compile(r"--?(redis\.password|basic-auth-password)(=|$)")
 
@@ -106,9 +105,9 @@ class AgentResources(Resources):
 class Agent(Model):
     """Settings of the agent, the sidecar in each server Pod that reconciles the instance between Pulumi runs."""
 
-    image: Annotated[str, checked(partial(reference_problem, example=AGENT_IMAGE))] = Field(
+    image: Annotated[str, checked(partial(reference_problem, example=AGENT_IMAGE)), checked(python_problem)] = Field(
         default=AGENT_IMAGE,
-        description="Image with Python 3.11 or later as `python` on its PATH, with a tag or digest. The agent's code "
+        description="Image with Python 3.15 or later as `python` on its PATH, with a tag or digest. The agent's code "
         "is mounted from a ConfigMap.",
         examples=[AGENT_IMAGE],
     )

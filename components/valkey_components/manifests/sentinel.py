@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, RULES_ON_SENTINELS, User, render_users
 from valkeyctl.dataplane.directives.reserved import DATA_DIR
+from valkeyctl.dataplane.memory_budget import MIB
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, sentinel
 from valkeyctl.dataplane.settings import directive
 from valkeyctl.kube.labels import (
@@ -43,6 +44,7 @@ from .pod.code import (
 )
 from .pod.customize import customize
 from .pod.exporter import sentinel_exporter
+from .pod.memory_volume import memory_volume
 from .pod.scheduling import scheduling_fields
 from .pod.template import base_container, base_pod_spec, exec_liveness_probe, from_field, network_variables, probe
 
@@ -275,7 +277,7 @@ def _sidecar_resources(args: SentinelArgs) -> SentinelResources:
 def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
     volumes: list[VolumeArgsDict] = [
         *pods.code.volumes,
-        {"name": _NAMES, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
+        memory_volume(_NAMES, files=256),  # Two for each host name that the Sentinel resolves.
         {
             "name": "secret",
             # One file per user, named after it.
@@ -292,7 +294,7 @@ def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
         volumes.append(volume(pods.tls))
     # In memory, because Sentinel writes its file synchronously: a 2 s disk stall would cause 30 s of TILT mode. A claim
     # template of the same name takes precedence.
-    volumes.append({"name": DATA_VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "16Mi"}})
+    volumes.append(memory_volume(DATA_VOLUME, files=16, content_bytes=15 * MIB))
     return volumes
 
 

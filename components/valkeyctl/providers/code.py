@@ -9,6 +9,7 @@ from valkeyctl.operations.inputs.session import client_of
 from valkeyctl.operations.steps.pods.code import CodeStore
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.bundle.archive import code_files, digest_of
+from valkeyctl.providers.bundle.packing import pack, unpack
 from valkeyctl.providers.run import Request
 
 
@@ -46,7 +47,9 @@ class PodCodeProvider(Provider):
                 remedy="Run `pulumi up` again.",
             )
         store = _store(olds, news, retry_s=WRITE_RETRY_S)
-        store.write(news["config_map"], files, news["labels"])
+        # Another machine may have compressed the same files to other bytes, which is no reason to recreate them.
+        stored = store.read(news["config_map"])
+        store.write(news["config_map"], stored if unpack(stored) == files else pack(files), news["labels"])
         store.delete_unused(request.engine, keep=news["config_map"])
         return {**news, "drifted": False}
 
@@ -63,7 +66,7 @@ def _store(olds: Props, news: Props, *, retry_s: float = 0.0) -> CodeStore:
 def _has_drifted(outputs: Props, engine: Engine) -> bool:
     """Return whether the ConfigMap lacks the recorded content, or the last known result if it cannot be read."""
     try:
-        return digest_of(_store({}, outputs).read(outputs["config_map"])) != outputs["digest"]
+        return digest_of(unpack(_store({}, outputs).read(outputs["config_map"]))) != outputs["digest"]
     except ValkeyctlError as error:
         engine.warn(str(error))
         return bool(outputs.get("drifted"))

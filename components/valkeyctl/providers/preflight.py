@@ -35,6 +35,7 @@ _UPDATE_KEYS = (
     "start",
     "modules",
     "sentinel_start",
+    "agent_image",
     "version",
     "replicas",
     "paused",

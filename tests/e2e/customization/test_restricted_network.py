@@ -9,7 +9,7 @@ from tests.e2e.harness.outside import outside
 from tests.e2e.harness.s3 import s3_server
 from tests.e2e.harness.sandbox import Sandbox
 from tests.support.specs import INTERNAL_BALANCER
-from valkey_components.args.instance import AGENT_IMAGE
+from valkeyctl.operations.inputs.agent_image import AGENT_IMAGE
 
 TIMEOUT_S = 180
 #: An HTTP proxy that logs each CONNECT request.

@@ -442,7 +442,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 6c378986f99fbef6+a0f3b0cef8a17adf
+        valkeyctl/revision: ab92a625cf61af4d+b1517a44771bc4a0
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -618,15 +618,23 @@ spec:
         - |
           import _signal, os, sys, zipimport
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+          if sys.version_info < (3, 15):
+              sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
           sys.dont_write_bytecode = True
           def install(source, copy):
-              from bz2 import decompress
+              from compression.zstd import ZstdDecompressor, ZstdError
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              def read(name):
+                  if name != "agent.pyz":
+                      return open(source + name, "rb").read()
+                  return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+              try:
+                  files = {name: read(name) for name in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split()}
+              except (OSError, ZstdError):
+                  files = {}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap archive-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
-              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -808,7 +816,7 @@ spec:
           secretName: archive-system
       - emptyDir:
           medium: Memory
-          sizeLimit: 1Mi
+          sizeLimit: 5Mi
         name: run
       - emptyDir: {}
         name: kept

@@ -1027,7 +1027,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 15237376e32d3525+908c07253a44b327
+        valkeyctl/revision: 14367765b2fd5401+f0dc5ab81d57f3e3
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1213,15 +1213,23 @@ spec:
         - |
           import _signal, os, sys, zipimport
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+          if sys.version_info < (3, 15):
+              sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
           sys.dont_write_bytecode = True
           def install(source, copy):
-              from bz2 import decompress
+              from compression.zstd import ZstdDecompressor, ZstdError
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              def read(name):
+                  if name != "agent.pyz":
+                      return open(source + name, "rb").read()
+                  return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+              try:
+                  files = {name: read(name) for name in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split()}
+              except (OSError, ZstdError):
+                  files = {}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap carts-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
-              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1416,7 +1424,7 @@ spec:
           secretName: carts-system
       - emptyDir:
           medium: Memory
-          sizeLimit: 1Mi
+          sizeLimit: 5Mi
         name: run
       - emptyDir: {}
         name: kept
@@ -1515,7 +1523,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 21d739b85cf505dc+87d6e95bfa898d5d
+        valkeyctl/revision: 068d8ebcb12dbb76+13a6a75a0e9205bd
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1701,15 +1709,23 @@ spec:
         - |
           import _signal, os, sys, zipimport
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+          if sys.version_info < (3, 15):
+              sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
           sys.dont_write_bytecode = True
           def install(source, copy):
-              from bz2 import decompress
+              from compression.zstd import ZstdDecompressor, ZstdError
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              def read(name):
+                  if name != "agent.pyz":
+                      return open(source + name, "rb").read()
+                  return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+              try:
+                  files = {name: read(name) for name in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split()}
+              except (OSError, ZstdError):
+                  files = {}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap orders-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
-              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1904,7 +1920,7 @@ spec:
           secretName: orders-system
       - emptyDir:
           medium: Memory
-          sizeLimit: 1Mi
+          sizeLimit: 5Mi
         name: run
       - emptyDir: {}
         name: kept
@@ -1999,7 +2015,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: d156c115faa4188b
+        valkeyctl/revision: d8111abf4472f5dc
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders
@@ -2257,7 +2273,7 @@ spec:
         name: code
       - emptyDir:
           medium: Memory
-          sizeLimit: 1Mi
+          sizeLimit: 16Mi
         name: names
       - name: secret
         projected:

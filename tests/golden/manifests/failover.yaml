@@ -272,15 +272,23 @@ spec:
             - |
               import _signal, os, sys, zipimport
               _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+              if sys.version_info < (3, 15):
+                  sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
               sys.dont_write_bytecode = True
               def install(source, copy):
-                  from bz2 import decompress
+                  from compression.zstd import ZstdDecompressor, ZstdError
                   from hashlib import sha256
-                  files = {n: open(source + n, "rb").read() for n in "backup.pyz.bz2".split() if os.path.isfile(source + n)}
+                  def read(name):
+                      if name != "backup.pyz":
+                          return open(source + name, "rb").read()
+                      return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+                  try:
+                      files = {name: read(name) for name in "backup.pyz".split()}
+                  except (OSError, ZstdError):
+                      files = {}
                   listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
                   if sha256(listing.encode()).hexdigest() != "<code-digest>":
                       sys.exit("ConfigMap queue-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
-                  files["backup.pyz"] = decompress(files.pop("backup.pyz.bz2"))
                   for name, content in (*files.items(), (".verified", b"")):
                       with open(copy + name, "wb") as file:
                           file.write(content)
@@ -1695,7 +1703,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: a000ec918fefa598+8dd91e101a710b00
+        valkeyctl/revision: ce623dd50639c37b+d2d0bcb1aa95c410
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1897,15 +1905,23 @@ spec:
         - |
           import _signal, os, sys, zipimport
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+          if sys.version_info < (3, 15):
+              sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
           sys.dont_write_bytecode = True
           def install(source, copy):
-              from bz2 import decompress
+              from compression.zstd import ZstdDecompressor, ZstdError
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              def read(name):
+                  if name != "agent.pyz":
+                      return open(source + name, "rb").read()
+                  return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+              try:
+                  files = {name: read(name) for name in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split()}
+              except (OSError, ZstdError):
+                  files = {}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap queue-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
-              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -2109,7 +2125,7 @@ spec:
           secretName: queue-system
       - emptyDir:
           medium: Memory
-          sizeLimit: 1Mi
+          sizeLimit: 5Mi
         name: run
       - emptyDir: {}
         name: kept
@@ -2226,7 +2242,7 @@ spec:
         argocd.argoproj.io/sync-options: Prune=false,Delete=false
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: eaade243a815a005
+        valkeyctl/revision: ae6fe84fa709ee9d
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2509,7 +2525,7 @@ spec:
         name: code
       - emptyDir:
           medium: Memory
-          sizeLimit: 1Mi
+          sizeLimit: 16Mi
         name: names
       - name: secret
         projected:

@@ -818,7 +818,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 8f4d3ff72e40f1c1+cb2f8c0c43ea1720
+        valkeyctl/revision: 6594160a8fbc8482+8b9818c843502710
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -1002,15 +1002,23 @@ spec:
         - |
           import _signal, os, sys, zipimport
           _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+          if sys.version_info < (3, 15):
+              sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
           sys.dont_write_bytecode = True
           def install(source, copy):
-              from bz2 import decompress
+              from compression.zstd import ZstdDecompressor, ZstdError
               from hashlib import sha256
-              files = {n: open(source + n, "rb").read() for n in "agent.pyz.bz2 cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split() if os.path.isfile(source + n)}
+              def read(name):
+                  if name != "agent.pyz":
+                      return open(source + name, "rb").read()
+                  return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+              try:
+                  files = {name: read(name) for name in "agent.pyz cli.sh memory.sh prestop.sh probe.sh repair.sh start.sh watchdog.sh".split()}
+              except (OSError, ZstdError):
+                  files = {}
               listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
               if sha256(listing.encode()).hexdigest() != "<code-digest>":
                   sys.exit("ConfigMap carts-agent-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
-              files["agent.pyz"] = decompress(files.pop("agent.pyz.bz2"))
               for name, content in (*files.items(), (".verified", b"")):
                   with open(copy + name, "wb") as file:
                       file.write(content)
@@ -1200,7 +1208,7 @@ spec:
           secretName: carts-system
       - emptyDir:
           medium: Memory
-          sizeLimit: 1Mi
+          sizeLimit: 5Mi
         name: run
       - emptyDir: {}
         name: kept

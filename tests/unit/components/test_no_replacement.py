@@ -77,7 +77,7 @@ ROLLING: dict[str, list[dict[str, Any]]] = {
         {"version": "8.1"},
         {"config": {"tcp-backlog": 100}},
         {"resources": {}},
-        {"agent": {"image": "python:3.12"}},
+        {"agent": {"image": "python:3.16"}},
         {"agent": {"resources": {"limits": {"memory": "128Mi"}}}},
         {"scheduling": {"zone": {"spread": {"primaries": {"mode": "Preferred"}}}}},
     ],

@@ -41,7 +41,7 @@ def test_dry_run_is_skipped_without_permission_to_create_jobs(fake: FakeApi) -> 
 
 
 def test_skipped_dry_run_names_the_quota_that_rejects_its_pod(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.operations.steps.config.dry_run.DRY_RUN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("valkeyctl.operations.steps.config.dry_run_job.DRY_RUN_TIMEOUT_S", 0.0)
     monkeypatch.setattr("secrets.token_hex", lambda _size: "abc")
     job = {"kind": "Job", "name": "sessions-dry-run-abc"}
     event = {"involvedObject": job, "reason": "FailedCreate", "message": "exceeded quota: team"}
@@ -70,7 +70,7 @@ UNSCHEDULABLE = pending(
 def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, status: Object, reason: str
 ) -> None:
-    monkeypatch.setattr("valkeyctl.operations.steps.config.dry_run.DRY_RUN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("valkeyctl.operations.steps.config.dry_run_job.DRY_RUN_TIMEOUT_S", 0.0)
     DryRunNode(fake, lambda _spec: status)
     outcome = dry_run(fake)
     assert outcome.refusal == ""
@@ -81,7 +81,7 @@ def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
 def test_server_that_starts_and_does_not_respond_fails_the_dry_run(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("valkeyctl.operations.steps.config.dry_run.DRY_RUN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("valkeyctl.operations.steps.config.dry_run_job.DRY_RUN_TIMEOUT_S", 0.0)
     running = {"phase": "Running", "containerStatuses": [{"name": "dry-run", "state": {"running": {}}}]}
     DryRunNode(fake, lambda _spec: running)
     inputs = parse_preflight(props(fake))

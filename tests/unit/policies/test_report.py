@@ -17,7 +17,7 @@ from valkey_components import ClusterArgs, FailoverArgs
 from valkey_components.args.validation import _keys
 
 CONFIG = {
-    "valkey:defaults": {"agent": {"image": "python:3.13"}, "persistence": {"size": "1Gi"}},
+    "valkey:defaults": {"agent": {"image": "python:3.15"}, "persistence": {"size": "1Gi"}},
     "valkey:instances": {
         "sessions": {"architecture": "cluster", "terminationGracePeriodSeconds": 10},
         "queue": {"architecture": "failover", "backup": {"schedule": "never", "destination": {"pvc": {"size": "1Gi"}}}},

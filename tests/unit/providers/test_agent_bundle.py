@@ -21,10 +21,9 @@ import valkeyctl
 from tests.support.budget import variants
 from tests.support.bundle import agent_bundle
 from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, LIBRARIES, Bundle, build, bundle_content
+from valkeyctl.providers.bundle.packing import MAX_BUNDLE_BYTES, compress
 
 PACKAGE = Path(valkeyctl.__file__).parent
-#: The oldest Python that `agent.image` may have. Debian 12's is 3.11.2, which also needs `async_timeout.py`.
-OLDEST_PYTHON = "/usr/bin/python3.11"
 
 
 @pytest.fixture
@@ -44,14 +43,12 @@ def original_file(path: str) -> Path:
     return Path(str(spec.origin)).parents[1] / path
 
 
-def run_with_main(
-    main: str, directory: Path, file: str = BUNDLE_FILE, python: str = sys.executable
-) -> subprocess.CompletedProcess[str]:
+def run_with_main(main: str, directory: Path, file: str = BUNDLE_FILE) -> subprocess.CompletedProcess[str]:
     """Run a bundle as the container does, with `main` added to its main module."""
     files = dict(agent_bundle(file).files)
     files[f"valkeyctl/{Path(file).stem}/main.py"] += main
     (directory / file).write_bytes(Bundle(files).content)
-    command = [python, "-I", "-S", "-B", file]
+    command = [sys.executable, "-I", "-S", "-B", file]
     return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120, check=False)
 
 
@@ -118,19 +115,19 @@ def test_the_package_pins_the_bundled_libraries() -> None:
 
 
 def test_the_file_format_is_the_same_on_every_python() -> None:
-    content = Bundle({"b.py": "x = 'é'", "a/__init__.py": ""}).compressed
-    assert sha256(content).hexdigest() == "5122b34305b98c0e987f2256f8dce1adc2e6f6eeb8297fbb2f5e0fdfd077ca86"
+    content = Bundle({"b.py": "x = 'é'", "a/__init__.py": ""}).content
+    assert sha256(content).hexdigest() == "42a9318184e209ff3b3aa54869ce869762e502acfb8ee7783a9819ae10d3c1df"
 
 
 def test_the_bundle_fits_into_a_config_map() -> None:
-    # The API server accepts 1 MiB for the whole ConfigMap, and the Pod's copy may have 8 MiB. Both include the scripts.
-    assert len(agent_bundle().compressed) < 900 * 1024
-    assert len(agent_bundle().content) < 7 * 1024 * 1024
+    # The API server accepts 1 MiB for the whole ConfigMap, which includes the scripts.
+    assert len(compress(agent_bundle().content)) < 900 * 1024
+    assert len(agent_bundle().content) < MAX_BUNDLE_BYTES
 
 
 def test_the_bundle_is_a_zip_file_of_unmodified_sources() -> None:
     with zipfile.ZipFile(io.BytesIO(agent_bundle().content)) as archive:
-        paths = set(archive.namelist()) - {"__main__.py", "NOTICES.txt", "urllib3/_version.py", "async_timeout.py"}
+        paths = set(archive.namelist()) - {"__main__.py", "NOTICES.txt", "urllib3/_version.py"}
         assert {path.partition("/")[0] for path in paths} == {"valkeyctl", *LIBRARIES}
         for path in paths:
             assert archive.read(path).decode() == original_file(path).read_text("utf-8"), path
@@ -151,8 +148,7 @@ def test_every_module_that_a_bundled_module_imports_is_bundled() -> None:
 
 
 @pytest.mark.parametrize("file", [BUNDLE_FILE, JOB_BUNDLE_FILE])
-@pytest.mark.parametrize("python", [sys.executable, *filter(shutil.which, [OLDEST_PYTHON])], ids=os.path.basename)
-def test_every_module_imports_with_only_the_standard_library(tmp_path: Path, file: str, python: str) -> None:
+def test_every_module_imports_with_only_the_standard_library(tmp_path: Path, file: str) -> None:
     paths = [path for path in agent_bundle(file).files if path.startswith("valkeyctl/")]
     names = [path.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for path in paths]
     main = f"""
@@ -161,21 +157,9 @@ def main():
     for name in {names!r}:
         print(importlib.import_module(name).__file__)
 """
-    result = run_with_main(main, tmp_path, file, python)
+    result = run_with_main(main, tmp_path, file)
     assert result.returncode == 0, result.stderr
     assert [line.partition(f"{file}/")[2] for line in result.stdout.splitlines()] == paths
-
-
-@pytest.mark.slow
-def test_libraries_need_no_backport_on_the_oldest_supported_python(tmp_path: Path) -> None:
-    (tmp_path / BUNDLE_FILE).write_bytes(agent_bundle().content)
-    script = f"""
-import sys
-sys.version_info = (3, 11, 0, "final", 0)
-sys.path.insert(0, {BUNDLE_FILE!r})
-import {", ".join(LIBRARIES)}
-"""
-    subprocess.run([sys.executable, "-I", "-S", "-B", "-c", script], cwd=tmp_path, timeout=120, check=True)
 
 
 @pytest.mark.slow
@@ -198,7 +182,7 @@ def main():
 
 
 def test_cache_is_used_only_while_it_matches_the_sources(package: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    builds = [Mock(compressed=content) for content in (b"first\n", b"edited", b"repaired", b"uncached")]
+    builds = [Mock(content=content) for content in (b"first\n", b"edited", b"repaired", b"uncached")]
     monkeypatch.setattr("valkeyctl.providers.bundle.archive.build", Mock(side_effect=builds))
     cached = package / "__pycache__" / BUNDLE_FILE
 

@@ -1,6 +1,7 @@
 """Tests of the PodCode resource: writing, repairing and deleting the ConfigMaps with code."""
 
-from base64 import b64decode
+from base64 import b64decode, b64encode
+from compression import zstd
 from typing import Any
 
 import pytest
@@ -42,11 +43,36 @@ def put(fake: FakeApi, api_version: str, resource: str, item: dict[str, Any]) ->
 
 def test_create_writes_the_bundle_and_keeps_it_out_of_the_state(fake: FakeApi) -> None:
     state = write(fake, bundle=BUNDLE_FILE)
-    assert b64decode(fake.objects[FIRST]["binaryData"]["agent.pyz.bz2"]) == agent_bundle().compressed
+    assert zstd.decompress(b64decode(fake.objects[FIRST]["binaryData"]["agent.pyz.zst"])) == agent_bundle().content
     assert fake.objects[FIRST]["immutable"]
     assert len(repr(state)) < 2000
     assert PROVIDER.read("id", state).outs == state
     assert not PROVIDER.diff("id", state, inputs(fake, bundle=BUNDLE_FILE)).changes
+
+
+def test_a_bundle_that_another_libzstd_has_compressed_is_left_alone(fake: FakeApi) -> None:
+    state = write(fake, bundle=BUNDLE_FILE)
+    other = b64encode(zstd.compress(agent_bundle().content, 1)).decode()
+    fake.objects[FIRST]["binaryData"]["agent.pyz.zst"] = other
+    assert not PROVIDER.diff("id", state, inputs(fake, bundle=BUNDLE_FILE)).changes
+    PROVIDER.update("id", state, inputs(fake, bundle=BUNDLE_FILE))
+    assert fake.objects[FIRST]["binaryData"]["agent.pyz.zst"] == other
+
+
+@pytest.mark.parametrize("forgery", ["not zstd", "other code", "not compressed"])
+def test_a_forged_bundle_is_repaired(fake: FakeApi, forgery: str) -> None:
+    state = write(fake, bundle=BUNDLE_FILE)
+    data = fake.objects[FIRST]["binaryData"]
+    original = data.pop("agent.pyz.zst")
+    key, content = {
+        "not zstd": ("agent.pyz.zst", b"exit 1"),
+        "other code": ("agent.pyz.zst", zstd.compress(b"exit 1")),
+        "not compressed": ("agent.pyz", agent_bundle().content),
+    }[forgery]
+    data[key] = b64encode(content).decode()
+    assert PROVIDER.diff("id", state, inputs(fake, bundle=BUNDLE_FILE)).changes
+    PROVIDER.update("id", state, inputs(fake, bundle=BUNDLE_FILE))
+    assert fake.objects[FIRST]["binaryData"]["agent.pyz.zst"] == original
 
 
 @pytest.mark.parametrize("change", [None, {"binaryData": {"probe.sh": "eA=="}}, {"immutable": False}])

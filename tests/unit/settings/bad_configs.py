@@ -497,6 +497,11 @@ BAD: dict[str, Bad] = {
         {"agent": {"image": "python"}},
         '.agent.image = "python": must have a tag or digest to pin the version, such as python:3.15.2-slim',
     ),
+    "agent's image with an older Python": _bad(
+        {"agent": {"image": "python:3.13-slim"}},
+        '.agent.image = "python:3.13-slim": must have Python 3.15 or later; '
+        'write `agent: {image: "python:3.15.2-slim"}`, with its digest or your mirror if you use one',
+    ),
     "agent memory limit too low": _bad(
         {"agent": {"resources": {"limits": {"memory": "32Mi"}}}},
         '.agent.resources.limits.memory = "32Mi": an agent needs at least 64Mi',

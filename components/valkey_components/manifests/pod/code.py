@@ -12,7 +12,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from valkeyctl.kube.labels import CODE_VOLUME, agent_name, backup_name
-from valkeyctl.providers.bundle.archive import BUNDLE_FILE, COMPRESSED_SUFFIX, JOB_BUNDLE_FILE, code_files, digest_of
+from valkeyctl.operations.inputs.agent_image import MIN_PYTHON, REQUIREMENT
+from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, code_files, digest_of
+from valkeyctl.providers.bundle.packing import COMPRESSED_SUFFIX, MAX_BUNDLE_BYTES
+
+from .memory_volume import memory_volume
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
@@ -41,18 +45,27 @@ _SENTINEL_SCRIPTS = ("sentinel.sh", "sentinel_names.sh", "sentinel_probe.sh", "s
 #
 # The kernel drops a signal for PID 1 that has no handler, so a Pod that is deleted while it starts would stay for its
 # whole grace period. The handler precedes every import that must be compiled. With exit code 0, a Job would succeed.
+# The script itself must parse on an older Python, so that it can name the requirement.
 _PYTHON_INSTALLER = """\
 import _signal, os, sys, zipimport
 _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+if sys.version_info < {min_python}:
+    sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` {requirement}.")
 sys.dont_write_bytecode = True
 def install(source, copy):
-    from bz2 import decompress
+    from compression.zstd import ZstdDecompressor, ZstdError
     from hashlib import sha256
-    files = {{n: open(source + n, "rb").read() for n in "{files}".split() if os.path.isfile(source + n)}}
+    def read(name):
+        if name != "{entry}":
+            return open(source + name, "rb").read()
+        return ZstdDecompressor().decompress(open(source + name + "{suffix}", "rb").read(), {max_bytes})
+    try:
+        files = {{name: read(name) for name in "{files}".split()}}
+    except (OSError, ZstdError):
+        files = {{}}
     listing = "".join(sha256(content).hexdigest() + "  " + n + "\\n" for n, content in files.items())
     if sha256(listing.encode()).hexdigest() != "{digest}":
         sys.exit("{error}")
-    files["{entry}"] = decompress(files.pop("{entry}{suffix}"))
     for name, content in (*files.items(), (".verified", b"")):
         with open(copy + name, "wb") as file:
             file.write(content)
@@ -120,7 +133,7 @@ class Code:
         return [
             {"name": CODE_VOLUME, "config_map": {"name": self.config_map}},
             # In memory, so that a power loss cannot leave a partial copy that is marked as verified.
-            {"name": _COPY_VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "8Mi"}},
+            memory_volume(_COPY_VOLUME, files=16, content_bytes=MAX_BUNDLE_BYTES),
         ]
 
     def python_command(self) -> list[str]:
@@ -143,6 +156,9 @@ class Code:
             copy=INSTALL_DIR,
             entry=entry,
             suffix=COMPRESSED_SUFFIX,
+            max_bytes=MAX_BUNDLE_BYTES,
+            min_python=MIN_PYTHON,
+            requirement=REQUIREMENT,
         )
 
 

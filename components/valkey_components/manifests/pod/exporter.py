@@ -23,10 +23,11 @@ from ...args.instance import Exporter
 from ..network.tls import MOUNT as TLS_MOUNT
 from ..network.tls import TLS_DIR
 from .customize import patched_security_context
+from .memory_volume import memory_volume
 from .template import ServerPod, base_container, variables
 
 if TYPE_CHECKING:
-    from pulumi_kubernetes.core.v1 import ContainerArgsDict, VolumeArgsDict, VolumeMountArgsDict
+    from pulumi_kubernetes.core.v1 import ContainerArgsDict, VolumeMountArgsDict
 
 PORT_NAME = "metrics"
 _VOLUME = "exporter"
@@ -78,7 +79,7 @@ def with_exporter(pod: ServerPod) -> ServerPod:
         secret=system_secret_name(pod.identity.instance),
         tls=pod.spec.tls is not None,
     )
-    volume: VolumeArgsDict = {"name": _VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}}
+    volume = memory_volume(_VOLUME, files=16)
     return replace(
         pod,
         agent_environment=agent_environment,

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, cast
 
 from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE, HOSTS_VARIABLE, METRICS_PORT, VOLUME_VARIABLE
 from valkeyctl.dataplane.directives.reserved import DATA_DIR
+from valkeyctl.dataplane.memory_budget import MIB
 from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
 from valkeyctl.kube.labels import (
     AGENT_CONTAINER,
@@ -54,6 +55,7 @@ from .code import (
     command_after_install,
 )
 from .customize import customize, restricted_security_context
+from .memory_volume import memory_volume
 from .scheduling import scheduling_fields
 
 if TYPE_CHECKING:
@@ -425,8 +427,8 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
             },
         },
         {"name": SYSTEM_VOLUME, "secret": {"secret_name": system_secret_name(instance), "default_mode": 0o440}},
-        # In memory, because it holds the passwords.
-        {"name": "run", "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
+        # In memory, because it holds the passwords. A start needs about 20 files, and replacing one needs a second.
+        memory_volume("run", files=64, content_bytes=MIB),
         # On disk, to keep the Pod's last settings across a reboot of its Kubernetes node. By then the ConfigMap may
         # hold settings for a newer server version.
         {"name": SAVED_CONFIG_VOLUME, "empty_dir": {}},

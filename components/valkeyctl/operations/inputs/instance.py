@@ -101,7 +101,8 @@ class CheckInputs(SharedInputs, DesiredState):
         start: None if an official image runs with the defaults. If it changes, or no running server can test the
             live settings, a temporary server tests the image and all settings.
         modules: The paths of the servers' modules.
-        dry_run_placement: The scheduling fields of that server's Pod. A change causes no dry run.
+        agent_image: None if the tag of `agent.image` shows its Python. If it changes, a temporary Pod tests the image.
+        dry_run_placement: The scheduling fields of those temporary Pods. A change causes no dry run.
         client_secret: The applications' password.
         sentinel_start: None unless a temporary server must test the image of the instance's own Sentinels.
         sentinel_storage: The volumes of the instance's own Sentinels, or None if it has no Sentinels of its own.
@@ -122,6 +123,7 @@ class CheckInputs(SharedInputs, DesiredState):
     job_templates: tuple[PodTemplate, ...] = ()
     start: StartInputs | None = None
     modules: Sequence[str] = ()
+    agent_image: str | None = None
     dry_run_placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
     client_secret: SecretReference | None = None
     tls: TlsInputs | None = None

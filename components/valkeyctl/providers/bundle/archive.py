@@ -5,7 +5,6 @@ Pod. It therefore has only the modules that the agent imports, and is the same o
 The Jobs that move data have a bundle of their own, `backup.pyz`, so that a change to their code replaces no Pod.
 """
 
-import bz2
 import io
 import zipfile
 from collections.abc import Mapping
@@ -23,8 +22,6 @@ from valkeyctl.providers.bundle.sources import collect
 #: The bundles' file names in a Pod.
 BUNDLE_FILE = "agent.pyz"
 JOB_BUNDLE_FILE = "backup.pyz"
-#: The suffix of a bundle's key in its ConfigMap.
-COMPRESSED_SUFFIX = ".bz2"
 #: The libraries in the bundle and their versions. pyproject.toml pins the same versions.
 LIBRARIES = {"prometheus_client": "0.27.0", "urllib3": "2.8.1", "valkey": "6.2.0"}
 
@@ -32,14 +29,10 @@ _PACKAGE = Path(__file__).resolve().parents[2]
 #: A Pod runs `main` in `valkeyctl/agent/main.py`, and a Job runs `main` in `valkeyctl/backup/main.py`.
 _ENTRY_MODULES = {BUNDLE_FILE: "valkeyctl.agent.main", JOB_BUNDLE_FILE: "valkeyctl.backup.main"}
 _NOTICES = "NOTICES.txt"
-#: Level 9 is 5% smaller, but takes every starting Pod longer to decompress.
-_BZIP2_LEVEL = 4
 _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
 _ZIP_SYSTEM_UNIX = 3
 #: Builds of one release of urllib3 differ in this generated file, so the bundle has its own.
 _URLLIB3_VERSION_FILE = "urllib3/_version.py"
-#: Before Python 3.11.3, as in Debian 12, valkey-py imports this package for its asyncio client, which no Pod uses.
-_ASYNC_TIMEOUT_FILE = "async_timeout.py"
 
 
 @dataclass(frozen=True)
@@ -60,19 +53,11 @@ class Bundle:
                 archive.writestr(entry, text, zipfile.ZIP_STORED)
         return buffer.getvalue()
 
-    @cached_property
-    def compressed(self) -> bytes:
-        """The `.pyz.bz2` file for the ConfigMap.
-
-        Deflating the entries instead would exceed a ConfigMap's 1 MiB, and give other bytes with zlib-ng than zlib.
-        """
-        return bz2.compress(self.content, _BZIP2_LEVEL)
-
 
 def code_files(texts: Mapping[str, str], bundle: str | None) -> dict[str, bytes]:
-    """Return the files of a code ConfigMap by name: `texts`, and the named bundle, if any. Raises as `build`."""
+    """Return the files of a Pod's code by name: `texts`, and the named bundle, if any. Raises as `build`."""
     files = {name: text.encode() for name, text in texts.items()}
-    return files | ({bundle + COMPRESSED_SUFFIX: bundle_content(bundle)} if bundle else {})
+    return files | ({bundle: bundle_content(bundle)} if bundle else {})
 
 
 def digest_of(files: Mapping[str, bytes]) -> str:
@@ -83,7 +68,7 @@ def digest_of(files: Mapping[str, bytes]) -> str:
 
 @cache
 def bundle_content(file: str, package: Path = _PACKAGE) -> bytes:
-    """Return `build(package, file).compressed`, from a cache on disk if no source has changed. Raises as `build`.
+    """Return `build(package, file).content`, from a cache on disk if no source has changed. Raises as `build`.
 
     The cache is in the package's `__pycache__`, whose writers can already change the code. It starts with a checksum
     of both the sources and the content, so a stale or partly written file is rebuilt. It need not be writable.
@@ -94,7 +79,7 @@ def bundle_content(file: str, package: Path = _PACKAGE) -> bytes:
         checksum, _, content = path.read_bytes().partition(b"\n")
         if checksum == _checksum(sources + content):
             return content
-    content = build(package, file).compressed
+    content = build(package, file).content
     if _source_hash(package) == sources:  # Otherwise a source was edited during the build.
         with suppress(OSError):
             path.parent.mkdir(exist_ok=True)
@@ -113,7 +98,6 @@ def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
     # Text mode undoes the CRLF line endings of a checkout on Windows.
     files = {path: source.read_text("utf-8") for path, source in sources.items()}
     files[_URLLIB3_VERSION_FILE] = f"__version__ = {LIBRARIES['urllib3']!r}\n"
-    files[_ASYNC_TIMEOUT_FILE] = "from asyncio import timeout\n"
     return Bundle(files)
 
 

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from compression import zstd
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 
 from valkey_components.manifests.pod.code import INSTALL_DIR, SOURCE_DIR, Code, sentinel_code, server_code
 from valkeyctl.providers.bundle.archive import Bundle, code_files
+from valkeyctl.providers.bundle.packing import pack
 
 
 @dataclass
@@ -27,29 +29,47 @@ class Installer:
 def installer(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installer:
     monkeypatch.setattr(
         "valkeyctl.providers.bundle.archive.bundle_content",
-        {"a.pyz": Bundle({"__main__.py": "print('ran')"}).compressed}.get,
+        {"a.pyz": Bundle({"__main__.py": "print('ran')"}).content}.get,
     )
-    code = Code("cache-agent", {"start.sh": "echo ran", "probe.sh": "true"}, "a.pyz", {"a.conf": "port 1"})
+    bundle = "a.pyz" if request.param == "python" else None
+    code = Code("cache-agent", {"start.sh": "echo ran", "probe.sh": "true"}, bundle, {"a.conf": "port 1"})
     for name in ("source", "copy"):
         (tmp_path / name).mkdir()
-    for name, content in code_files(code.texts, code.bundle).items():
+    for name, content in pack(code_files(code.texts, code.bundle)).items():
         (tmp_path / "source" / name).write_bytes(content)
     command = code.shell_command("start.sh") if request.param == "sh" else [sys.executable, *code.python_command()[1:]]
     return Installer(command, tmp_path / "source", tmp_path / "copy")
 
 
-@pytest.mark.parametrize(("name", "missing"), [("probe.sh", False), ("a.pyz.bz2", False), ("a.conf", True)])
-def test_nothing_is_installed_until_every_file_matches(installer: Installer, name: str, *, missing: bool) -> None:
+@pytest.mark.parametrize(
+    ("installer", "name", "forged"),
+    [
+        *((kind, "probe.sh", b"exit 1") for kind in ("python", "sh")),
+        *((kind, "a.conf", None) for kind in ("python", "sh")),
+        ("python", "a.pyz.zst", b"exit 1"),
+        pytest.param("python", "a.pyz.zst", zstd.compress(b"exit 1"), id="other bundle"),
+    ],
+    indirect=["installer"],
+)
+def test_nothing_is_installed_until_every_file_matches(installer: Installer, name: str, forged: bytes | None) -> None:
     file = installer.source / name
     original = file.rename(file.with_name("original"))
-    if not missing:
-        file.write_text("exit 1")
+    if forged:
+        file.write_bytes(forged)
     refused = installer.run()
     assert (refused.returncode, refused.stdout) == (1, "")
     assert refused.stderr.splitlines()[-1].startswith("ConfigMap cache-agent-")
     assert not any(path.is_file() for path in installer.copy.iterdir())
     original.replace(file)
     assert installer.run().stdout == "ran\n"
+
+
+@pytest.mark.parametrize("installer", ["python"], indirect=True)
+def test_an_older_python_gets_the_requirement_instead_of_a_traceback(installer: Installer) -> None:
+    installer.command[-1] = f"import sys; sys.version_info = (3, 14, 2)\n{installer.command[-1]}"
+    refused = installer.run()
+    assert refused.returncode == 1
+    assert refused.stderr.endswith("`agent.image` must have Python 3.15 or later.\n")
 
 
 def test_a_restart_runs_the_verified_copy(installer: Installer) -> None:

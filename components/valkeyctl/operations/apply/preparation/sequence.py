@@ -11,6 +11,7 @@ from valkeyctl.operations.check.immutable import refuse_topology_change
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.steps import added_selector
 from valkeyctl.operations.steps.auth import secret_distribution
+from valkeyctl.operations.steps.config.agent_image import dry_run_agent_image
 from valkeyctl.operations.steps.config.dry_run import dry_run_config, dry_run_sentinel_image
 from valkeyctl.operations.steps.manual_changes import release_changed_fields
 from valkeyctl.operations.steps.pause import pause_or_resume
@@ -28,6 +29,7 @@ def prepare_creation(change: Change) -> None:
 
     dry_run_config(change)
     dry_run_sentinel_image(change)
+    dry_run_agent_image(change)
 
     expand_claims(change)
     if change.new.has_servers:
@@ -48,6 +50,7 @@ def prepare_update(change: Change) -> None:
 
     dry_run_config(change)
     dry_run_sentinel_image(change)
+    dry_run_agent_image(change)
     if change.new.cluster is not None:
         require_shard_capacity(change.as_pause, change.new.cluster, change.engine)
     run_trials(change)

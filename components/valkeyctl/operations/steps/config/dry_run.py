@@ -8,29 +8,28 @@ running server. Restart-only directives are tested in a dry-run Job, as are live
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass, replace
-from typing import Any
+from dataclasses import replace
 
 from valkeyctl.dataplane.auth.acl import render_users
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.connection.client import Client, Dialer
-from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, parse_info
-from valkeyctl.dataplane.model import Endpoint, Member, one_line
+from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
-from valkeyctl.dataplane.wait import POLL_S, Poll
-from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, creation_error, exit_message_of, pod_state_of
 from valkeyctl.kube.pods.variables import escape_dollars
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.instance import StartInputs
 from valkeyctl.operations.inputs.session import dialer_of
 from valkeyctl.operations.steps.auth.user_check import RulesRejectedError, rules_rejected, try_rules
-from valkeyctl.operations.steps.pods.jobs import follow_job, temporary_job
+from valkeyctl.operations.steps.config.dry_run_job import (
+    DRY_RUN_TIMEOUT_S,
+    UNSUPPORTED_IMAGE_EXIT_CODE,
+    DryRunResult,
+    run_in_job,
+)
 
 DRY_RUN_REPLY_TIMEOUT_S = 2.0
 MAX_TEST_CANDIDATES = 4
@@ -172,19 +171,9 @@ def _config_args(settings: Mapping[str, str]) -> Iterator[str]:
     return (word for pair in settings.items() for word in pair)
 
 
-#: Seconds to wait for the dry-run Pod: long enough to pull the image without delaying the update too much. Once
-#: its container runs, the server has as long again to respond.
-DRY_RUN_TIMEOUT_S = 30.0
-#: Seconds after which Kubernetes stops the Job. It must outlast both waits, or a hung server would look like a kill.
-_JOB_TTL_S = 90
-#: Exit codes from this value up mean that the container was killed or its command did not run.
-_FIRST_RUNTIME_EXIT_CODE = 125
-_UNSUPPORTED_IMAGE_EXIT_CODE = 64
-#: The container runtime's error for an image without a shell.
-_NO_SHELL = '"sh": executable file not found'
 #: After the checks of the image, the container's exit code is the server's own. The server exits with an error if it
 #: rejects the file, and otherwise on `SHUTDOWN NOSAVE`. It listens only on a Unix socket, so no client can reach it.
-_SCRIPT = f"""unsupported() {{ echo "$1"; exit {_UNSUPPORTED_IMAGE_EXIT_CODE}; }}
+_SCRIPT = f"""unsupported() {{ echo "$1"; exit {UNSUPPORTED_IMAGE_EXIT_CODE}; }}
 for program in valkey-server valkey-cli; do command -v $program >/dev/null || unsupported "it has no $program"; done
 version=$(valkey-server --version) version=${{version#* v=}}
 case $version in [0-7].*) unsupported "its server has version ${{version%% *}}" ;; esac
@@ -197,117 +186,14 @@ exec valkey-server valkey.conf --port 0 --unixsocket ./socket --aclfile users.ac
 _ACL_ERROR = re.compile(r"users\.acl:(?P<line>\d+): (?P<cause>.*?)\s*(users\.acl:\d+:|WARNING: |$)")
 
 
-@dataclass(frozen=True)
-class DryRunResult:
-    """The result of a dry run. All fields are empty if the server started and responded.
-
-    Attributes:
-        refusal: The server's error message.
-        image_problem: Why the image is not a supported Valkey.
-        skip_reason: Why the dry run could not be performed.
-        is_unresponsive: The server started, and did not execute `SHUTDOWN` in time.
-    """
-
-    refusal: str = ""
-    image_problem: str = ""
-    skip_reason: str = ""
-    is_unresponsive: bool = False
-
-
 def run_dry_run_job(inputs: PreflightInputs, image: str, text: str, acl: str, operation: Operation) -> DryRunResult:
-    """Start an empty, isolated server in a Job, return the outcome, and delete the Job.
+    """Start an empty, isolated server with `run_in_job`, and return the outcome.
 
-    The server runs `image` with `text` as its `valkey.conf`, and `acl` as its ACL file. A Kubernetes error is returned
-    in `DryRunResult.skip_reason` instead of raised.
+    The server runs `image` with `text` as its `valkey.conf`, and `acl` as its ACL file.
     """
-    description = f"a temporary server with image {image} to test the config"
-    deadline = Deadline.after(DRY_RUN_TIMEOUT_S)
-    poll = Poll(description, deadline, POLL_S, operation)
-    spec = _pod(image, text, acl, inputs.dry_run_placement)
-    pod = None
-    try:
-        with temporary_job(inputs.api, inputs, "dry-run", spec, ttl_s=_JOB_TTL_S) as job:
-            for _, pod in follow_job(inputs.api, job, poll, is_temporary=True):
-                if pod is not None and (outcome := outcome_of(pod)) is not None:
-                    return outcome
-                if _is_running(pod):
-                    deadline.record(description, Milestone.PODS_STARTED)
-            if _is_running(pod):
-                return DryRunResult(is_unresponsive=True)
-            if pod is None and (cause := creation_error(inputs.api, inputs.namespace, "Job", job["metadata"]["name"])):
-                return DryRunResult(skip_reason=cause)
-    except KubeError as error:
-        return DryRunResult(skip_reason=error.problem)
-    reason = "the dry-run Job created no Pod" if pod is None else "the dry-run Pod did not start"
-    return DryRunResult(skip_reason=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
-
-
-def _is_running(pod: Object | None) -> bool:
-    statuses: list[Object] = ((pod or {}).get("status") or {}).get("containerStatuses") or []
-    return any(status.get("name") == "dry-run" and "running" in (status.get("state") or {}) for status in statuses)
-
-
-def outcome_of(pod: Object) -> DryRunResult | None:
-    """Return the outcome of a dry-run Pod, or None if it may still produce one. Pure."""
-    for container in (pod.get("status") or {}).get("containerStatuses") or []:
-        terminated = (container.get("state") or {}).get("terminated")
-        if container.get("name") == "dry-run" and terminated:
-            code = int(terminated.get("exitCode") or 0)
-            output = exit_message_of(str(terminated.get("message") or ""))
-            if code == _UNSUPPORTED_IMAGE_EXIT_CODE:
-                return DryRunResult(image_problem=output or "it has no supported valkey-server")
-            if _NO_SHELL in str(terminated.get("message")):
-                return DryRunResult(image_problem="it has no sh")
-            if 0 < code < _FIRST_RUNTIME_EXIT_CODE:
-                return DryRunResult(refusal=output or f"the server exited with code {code}")
-            return DryRunResult(
-                skip_reason=f"the server did not run: {output or terminated.get('reason')}" if code else ""
-            )
-    states = pod_state_of(Member(0, 0), pod, None)
-    if states.stuck or states.reason in NO_CAPACITY_REASONS:
-        return DryRunResult(skip_reason=one_line(f"{states.reason}: {states.message}"))
-    return None
-
-
-def _pod(image: str, text: str, acl: str, placement: Mapping[str, Any]) -> Object:
-    """Return a Pod spec that meets the `restricted` Pod Security Standard, with limits in case a quota needs them.
-
-    `placement` holds extra Pod spec fields, so that the Pod is admitted, is scheduled and pulls its image like the
-    instance's Pods.
-    """
-    amounts = {"cpu": "250m", "memory": "128Mi"}
-    return {
-        "restartPolicy": "Never",
-        "automountServiceAccountToken": False,
-        "enableServiceLinks": False,
-        "terminationGracePeriodSeconds": 1,
-        "securityContext": {
-            "runAsNonRoot": True,
-            "runAsUser": 999,
-            "runAsGroup": 999,
-            "fsGroup": 999,
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
-        **placement,
-        "containers": [
-            {
-                "name": "dry-run",
-                "image": image,
-                "command": ["sh", "-c", escape_dollars(_SCRIPT)],
-                "workingDir": "/dry-run",
-                "env": [
-                    {"name": "SETTINGS", "value": escape_dollars(text)},
-                    {"name": "USERS", "value": escape_dollars(acl)},
-                ],
-                "resources": {"requests": amounts, "limits": amounts},
-                "securityContext": {
-                    "allowPrivilegeEscalation": False,
-                    "readOnlyRootFilesystem": True,
-                    "capabilities": {"drop": ["ALL"]},
-                },
-                "terminationMessagePolicy": "FallbackToLogsOnError",
-                "volumeMounts": [{"name": "dry-run", "mountPath": "/dry-run"}],
-            }
-        ],
-        "volumes": [{"name": "dry-run", "emptyDir": {"sizeLimit": "64Mi"}}],
+    container = {
+        "image": image,
+        "command": ["sh", "-c", escape_dollars(_SCRIPT)],
+        "env": [{"name": "SETTINGS", "value": escape_dollars(text)}, {"name": "USERS", "value": escape_dollars(acl)}],
     }
+    return run_in_job(inputs, container, f"a temporary server with image {image} to test the config", operation)
