@@ -29,11 +29,6 @@ from .inventory import record_instance
 from .provider import access_of
 from .servers import Args, Servers
 
-_CONSENT_WARNING = (
-    "`allowDataLoss` is set, so this update and every later one may discard data. Remove it after the one run that "
-    "needs it"
-)
-
 
 def component_type(architecture: str) -> str:
     """Return the Pulumi type token of the component for a topology, such as `valkey:index:Cluster`."""
@@ -82,8 +77,6 @@ class ValkeyInstance(pulumi.ComponentResource):
         added = inputs.read(lambda: servers.args.added_metadata)
         access = labeling(access_of(self, name, servers.args.connection), added)
         record_instance(servers.instance, inputs.given_namespace)
-        # This one is separate, because the others are skipped from the first argument that is unknown in a preview.
-        inputs.warn(self, lambda: [f"instance {name}: {_CONSENT_WARNING}"] if servers.args.allow_data_loss else [])
         inputs.warn(self, lambda: (f"instance {name}: {warning}" for warning in servers.warnings() if warning))
         self._resource_args = servers.resource_args()
         preflight = Preflight(

@@ -235,7 +235,7 @@ class Servers[ArgsT: Args]:
             cluster_domain=field(lambda: args.networking.cluster_domain),
             credentials=as_field(self.credentials),
             timeout_s=field(lambda: args.timeout_s),
-            allow_data_loss=field(lambda: args.allow_data_loss),
+            consent=field(lambda: args.allow_data_loss),
             persistent=field(lambda: persists_data(args)),
             users=field(lambda: self.users),
             connection_secrets=field(lambda: self.connection_secrets),

@@ -103,8 +103,11 @@ def _validate_instances(instances: dict[str, AnyInstance]) -> dict[str, AnyInsta
 
 
 def _validate_defaults(defaults: dict[str, Any]) -> dict[str, Any]:
-    reason = "cannot be a default; set it on each instance"
-    raise_problems(Problem((key,), defaults[key], reason) for key in NOT_IN_DEFAULTS if key in defaults)
+    usual = "cannot be a default; set it on each instance"
+    reasons = {"allowDataLoss": "cannot be a default. Remove it; a change that needs consent prints the line to add"}
+    raise_problems(
+        Problem((key,), defaults[key], reasons.get(key, usual)) for key in NOT_IN_DEFAULTS if key in defaults
+    )
     return defaults
 
 

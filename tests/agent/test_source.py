@@ -15,6 +15,7 @@ from tests.agent.pods import NAMESPACE, eventually
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT, Server
 from tests.support.certificates import Authority
+from tests.support.consent import printed_code
 from valkeyctl.cli.collect import find_instances, overview
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
@@ -182,9 +183,8 @@ def test_single_member_over_tls_with_an_acl_user(tmp_path: Path) -> None:
         source.kill()
         message = failure(pods, None)
         assert "cannot connect" in message
-        assert "allowDataLoss" in message
         assert pods.primaries() == []
-        pods.pulumi_up(None, allow_data_loss=True)
+        pods.pulumi_up(None, consent=printed_code(message))
         assert pods.primaries() == [FIRST]
         assert pods.has_keys(FIRST, {"large": large, "after a restart": "value"})
 

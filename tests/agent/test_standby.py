@@ -13,11 +13,12 @@ import pytest
 import valkey
 
 from tests.agent.following import FollowingPods, LoadBalancer, new_instance
-from tests.agent.group_pods import FIRST, INSTANCE, SECOND
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND
 from tests.agent.killed_update import KilledError
 from tests.agent.pods import NAMESPACE, PASSWORD, eventually
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT
+from tests.support.consent import new_code
 from tests.support.metrics import scrape
 from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.env import METRICS_PORT
@@ -30,9 +31,14 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.records.status import read_status, write_source
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.topology.source import fence, reports
 from valkeyctl.operations.topology.source.update import SourceUpdate
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
+
+
+def code(loss: Loss, subject: str = "") -> str:
+    return new_code(loss, subject, owner=OWNER, namespace=NAMESPACE, instance=INSTANCE)
 
 
 @dataclass
@@ -48,6 +54,10 @@ class Site:
         source = {"host": other.entrance.address, "port": float(PORT), "username": ADMIN, "password": password}
         self.pods.pulumi_up({**source, "standby": True}, **more)
         return self.pods.outputs["issued_token"]
+
+    def code_to_follow(self) -> str:
+        """Return the consent with which the other site replaces its data with this one's."""
+        return code(Loss.REPLACED_BY_SOURCE, f"{self.entrance.address}:{PORT}")
 
     def promote(self, token: str = "", **more: Any) -> None:
         self.pods.pulumi_up(None, promotion_token=token, **more)
@@ -259,7 +269,7 @@ def test_standby_follows_failovers_and_keeps_its_data_when_the_source_is_lost() 
 
         east.entrance.is_cut = True
         east.pods.restart_all(empty=[FIRST, SECOND])
-        east.promote(allow_data_loss=True)
+        east.promote(consent=code(Loss.FORCED_PROMOTION))
         east.write("after the loss")
         # The member that restarts has no history of its own to compare with the source's.
         west.pods.kill_pod(FIRST)
@@ -272,7 +282,7 @@ def test_standby_follows_failovers_and_keeps_its_data_when_the_source_is_lost() 
         assert (west.status().link, "keeps its data" in west.status().problem) == ("down", True)
         eventually(lambda: west.pods.addresses_behind_rw() == (west.pods.pods[SECOND].address,), west.pods)
 
-        west.follow(east, allow_data_loss=True)
+        west.follow(east, consent=east.code_to_follow())
         assert west.has("after the loss")
         assert not west.has("after two")
 
@@ -289,16 +299,17 @@ def test_forced_promotion_and_failback(capsys: pytest.CaptureFixture[str]) -> No
         east.write("only east")
         with refused("promotionToken", "allowDataLoss"):
             west.promote()
-        west.promote(allow_data_loss=True)
+        west.promote(consent=code(Loss.FORCED_PROMOTION))
         assert "NOT fenced" in capsys.readouterr().err
         west.write("only west")
 
         with refused("allowDataLoss", "discarding its data"):
             east.follow(west)
         east.write("still writable")
+        consent = west.code_to_follow()
         with killed_in(fence, "clear_holder"):
-            east.follow(west, allow_data_loss=True)
-        assert east.follow(west, allow_data_loss=True) == ""
+            east.follow(west, consent=consent)
+        assert east.follow(west, consent=consent) == ""
         assert (east.has("shared", "only west"), east.has("only east"), east.pods.primaries()) == (True, False, [])
 
         # The only member of an instance without failover would start as the primary, with the state that is mounted.

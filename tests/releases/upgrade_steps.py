@@ -12,6 +12,8 @@ def upgraded(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of a stack config with the required keys, set to the values that keep its behavior."""
     result = copy.deepcopy(dict(config))
     instances = result["valkey:instances"]
+    for spec in (result.get("valkey:defaults") or {}, *instances.values()):
+        spec.pop("allowDataLoss", None)
     for name, effective in with_defaults(result.get("valkey:defaults") or {}, instances).items():
         if not effective.get("persistence"):
             instances[name]["persistence"] = False

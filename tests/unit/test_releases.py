@@ -18,6 +18,8 @@ from valkeyctl.kube.records.compatibility import UPGRADES_FROM, is_newer
 RECORDED = {file.stem: json.loads(file.read_text()) for file in sorted(FOLDER.glob("*.json"))}
 #: The values of these keys differ between writers. The reader has verified the recorded signature.
 WRITER_KEYS = ("release", "valkeyctl-signature")
+#: By topic, the names that are gone on purpose. Every release reads a state without this input as having no consent.
+REMOVED = {"assignment inputs": {"allow_data_loss"}}
 
 
 def leaves(value: Any, path: str = "") -> Iterator[str]:
@@ -45,7 +47,7 @@ def test_upgraded_stack_configs_are_valid_and_no_name_is_gone(version: str) -> N
         assert names, topic
         # The schema lists only the pinned releases of Valkey, as completions. The earlier ones must stay valid.
         valid = {name for name in names if not version_problem(name.partition("valkey:instances.version=")[2])}
-        assert set(names) - set(current[topic]) - valid == set(), topic
+        assert set(names) - set(current[topic]) - valid - REMOVED.get(topic, set()) == set(), topic
 
 
 def test_backup_from_before_the_first_release_is_read() -> None:

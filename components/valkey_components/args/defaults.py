@@ -102,7 +102,7 @@ INSTANCE_MODELS: Mapping[str, type[AnyInstance]] = {
     REPLICA: ReplicaInstance,
 }
 #: Keys that are not allowed in `valkey:defaults`.
-NOT_IN_DEFAULTS = ("slots", "primaries", "primary", "switchover")
+NOT_IN_DEFAULTS = ("slots", "primaries", "primary", "switchover", "allowDataLoss")
 
 
 def keys_of(architecture: str) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES
 from valkeyctl.kube import labels
 from valkeyctl.operations.inputs.agent_image import AGENT_IMAGE, python_problem
+from valkeyctl.operations.inputs.consent import CODES_PATTERN
 from valkeyctl.providers import Connection
 
 from ..config import validate
@@ -88,6 +89,18 @@ def _quoted_version(value: object) -> object:
         return value
     text = f"{value}.0" if isinstance(value, int) else str(value)
     return fail(version_problem(text) or f'must be a string; write "{text}" in quotes')
+
+
+def _consent_codes(value: object) -> object:
+    """Reject a value of `allowDataLoss` that no refusal has printed. `false` is stored as None."""
+    if value is None or value is False:
+        return None
+    if isinstance(value, str) and re.fullmatch(CODES_PATTERN, value):
+        return value
+    return fail(
+        "must be the code of one change. Remove the key. If a change needs consent, `pulumi preview` or `pulumi up` "
+        "then prints the line to add"
+    )
 
 
 Image = Annotated[str, checked(image_problem)]
@@ -395,12 +408,12 @@ class InstanceSettings(ComponentSettings):
         "cannot change; other changes take effect on resume. `appendonly` cannot be enabled in the run that pauses "
         "the instance.",
     )
-    allow_data_loss: bool = Field(
-        default=False,
-        description="Permits `pulumi up` to lose data: to continue after every copy is lost, to continue without a "
-        "member that may have the newest data, to replace Pods that hold the only copy, to remove `persistence`, or to "
-        "restore in place. The preview and `pulumi up` report when it is required. "
-        "Set it for that one run, and then remove it.",
+    allow_data_loss: Annotated[str | None, BeforeValidator(_consent_codes)] = Field(
+        default=None,
+        description="Approves one loss of data, such as evicted keys, expired backups or a restore in place. Copy the "
+        "value from the refusal that asks for it. The next successful `pulumi up` uses it up, so it approves nothing "
+        "if it stays in the spec or returns in a revert. Not allowed in `valkey:defaults`.",
+        examples=["evict-keys-1-3fa9c2d1"],
     )
     allow_downtime: Plain[bool] = Field(
         default=False,

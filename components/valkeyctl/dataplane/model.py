@@ -21,6 +21,8 @@ DNS_CACHE_S = 30
 HOSTNAME_DIRECTIVE = "cluster-announce-hostname"
 #: The directive that announces another port to clients than to the other nodes. It was added in Valkey 9.0.
 CLIENT_PORT_DIRECTIVE = "cluster-announce-client-port"
+#: How a message of an agent names the consent to a loss. Only a preview or an update has the line itself.
+CONSENT_LINE = "the `allowDataLoss` line that `pulumi up` prints"
 
 
 @dataclass(frozen=True, order=True)
@@ -172,6 +174,7 @@ class ClusterSpec:
             unowned slots, and any existing full assignment whose shard sizes differ by at most one slot is kept.
         formed: The instance has been Ready before, so slots without any remaining copy may have held data.
         accept_data_loss: The user allows assigning such slots to empty nodes.
+        consent_line: The line of the spec that would allow it, for messages.
         node_timeout_ms: The configured `cluster-node-timeout`. If set, a new cluster serves immediately instead of
             after that timeout (at most 5 s), and runtime changes to the timeout are reverted. None leaves it alone.
         persistent: The members have PVCs. If all of them are empty, data was lost; without PVCs, that is the normal
@@ -200,6 +203,7 @@ class ClusterSpec:
     explicit: bool = False
     formed: bool = False
     accept_data_loss: bool = False
+    consent_line: str = field(default=CONSENT_LINE, kw_only=True)
     node_timeout_ms: int | None = None
     persistent: bool = False
     takeover_after_s: float | None = None

@@ -34,8 +34,9 @@ from valkeyctl.operations.inputs.props import (
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites
 from valkeyctl.operations.report import layout, preview
 from valkeyctl.operations.report.change import SpecChange
+from valkeyctl.operations.report.consent import with_used_consent
 from valkeyctl.operations.report.drift import may_be_transformed, read_drift, read_drift_with_timeout
-from valkeyctl.operations.report.state import is_formed, is_ready, refuse_newer_state
+from valkeyctl.operations.report.state import find_status, is_formed, is_ready, refuse_newer_state
 from valkeyctl.operations.steps.scale_in.shards import require_shard_drained
 from valkeyctl.operations.steps.teardown import begin_deletion
 from valkeyctl.operations.steps.updater import DriftObservation, DriftQuery, Topology
@@ -152,7 +153,7 @@ class AssignmentProvider(Provider):
 
         Returns None without a query if the update replaces no Pod, moves no slot and has no drift to repair.
         """
-        if change.new.allow_data_loss or change.keys.intersection(self.rollout_keys):
+        if change.new.consent or change.keys.intersection(self.rollout_keys):
             observed = read_drift(topology, query)
             # The query fails if it needs a certificate that this update has yet to create. The Pods may still be
             # replaced, so the preview must mention that.
@@ -196,7 +197,7 @@ class SlotAssignmentProvider(AssignmentProvider):
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Add the planned slot layout to the inputs, so that the preview shows it."""
         inputs = layout.with_planned_layout(olds, take_templates(news, request))
-        preview.warn_of_lost_data(olds, inputs, request.engine)
+        inputs = _check_history(olds, inputs, request)
         preview.log_changed_bootstrap(olds, inputs, request.engine)
         return _with_endpoints(inputs)
 
@@ -223,10 +224,19 @@ class PrimaryAssignmentProvider(AssignmentProvider):
 
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Log a planned bootstrap or change of the source. `Preflight` checks the running instance."""
-        preview.warn_of_lost_data(olds, news, request.engine)
+        news = _check_history(olds, news, request)
         preview.log_changed_bootstrap(olds, news, request.engine)
         preview.log_source(olds, news, request.engine)
         return _with_endpoints(take_templates(news, request))
+
+
+def _check_history(olds: Props, news: Props, request: Request) -> Props:
+    """Warn of data that the instance has lost, and return the inputs with the consent that it has used up."""
+    # A new resource can have a status too: from retained PVCs, or from a creation that has failed.
+    status = find_status(news)
+    if olds and status:
+        preview.warn_of_lost_data(news, status, request.engine)
+    return with_used_consent(olds, news, status, request.engine)
 
 
 def _with_endpoints(inputs: Props) -> Props:

@@ -23,6 +23,7 @@ from valkeyctl.dataplane.auth.users import MAX_NAME_LENGTH
 from valkeyctl.dataplane.directives.catalog import NEWEST
 from valkeyctl.dataplane.directives.values import NARROWER_RANGES
 from valkeyctl.dataplane.model import MAX_REPLICAS
+from valkeyctl.operations.inputs.consent import CODES_PATTERN
 
 Schema = dict[str, Any]
 
@@ -94,6 +95,7 @@ SCHEMAS: Mapping[str, Schema] = {
         "type": "object",
         "additionalProperties": {"type": ["integer", "null"], "minimum": 1, "maximum": 65535},
     },
+    "Instance.allow_data_loss": {"anyOf": [{"type": "string", "pattern": f"^{CODES_PATTERN}$"}, {"const": False}]},
     "Access.ip_families": {"type": "array", "items": {"enum": ["IPv4", "IPv6"]}, "uniqueItems": True},
     "Access.source_ranges": {"type": "array", "items": {"type": "string", "pattern": "/"}},
     "Hostnames.domain": _OBJECT_NAME,

@@ -17,6 +17,7 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.s3 import s3_server
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.journeys.steps import assert_refused
+from tests.support.consent import printed_code
 
 TIMEOUT_S = 180
 SPECS = {
@@ -154,8 +155,9 @@ def test_flushall_is_undone_and_so_is_that_restore(incident: Incident, sandbox: 
     with client.writing(host, every_ms=100, must_recover=True, max_gap_ms=None) as writes:
         assert good in incident.backup("list")
         incident.request(good, "first")
-        assert_refused(stack.run("preview", expect=None), "DATA LOSS: discard all data", good, "allowDataLoss")
-        stack.merge(INSTANCE, allowDataLoss=True)
+        refusal = stack.run("preview", expect=None)
+        assert_refused(refusal, "DATA LOSS: discard all data", good)
+        stack.merge(INSTANCE, allowDataLoss=printed_code(refusal.output))
         kill_update_and_primary(incident)
         assert f"restored {count} keys from backup {good}" in stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
     assert incident.fixed == fixed

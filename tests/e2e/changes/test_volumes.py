@@ -13,6 +13,8 @@ from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.replication import FAILOVER
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import steps
+from tests.support.consent import printed_code
+from valkeyctl.operations.inputs.consent import Loss
 
 pytestmark = pytest.mark.xdist_group(__name__)
 
@@ -79,8 +81,9 @@ def test_smaller_volumes_of_another_class(deployment: Deployment[Any], kube: Kub
 def test_removal_needs_consent_and_can_be_reverted(deployment: Deployment[Any], other_class: str) -> None:
     stack, persistence = deployment.stack, deployment.stack.spec("sessions")["persistence"]
     stack.merge("sessions", persistence=False)
-    steps.assert_refused(stack.run("preview", expect=None), "cannot remove `persistence`", "allowDataLoss")
-    stack.merge("sessions", allowDataLoss=True)
+    refusal = stack.run("preview", expect=None)
+    steps.assert_refused(refusal, "cannot remove `persistence`")
+    stack.merge("sessions", allowDataLoss=printed_code(refusal.output))
     with lossless(deployment):
         steps.kill_update(stack, lambda mark: "replaced Pod" in mark)
         deployment.apply(persistence=persistence, allowDataLoss=None)
@@ -89,7 +92,7 @@ def test_removal_needs_consent_and_can_be_reverted(deployment: Deployment[Any], 
 
 def test_retained_claims_of_a_removal_are_not_reused(deployment: Deployment[Any]) -> None:
     with lossless(deployment):
-        deployment.apply(persistence=False, allowDataLoss=True)
+        deployment.apply(persistence=False, allowDataLoss=deployment.stack.code("sessions", Loss.REMOVED_VOLUMES))
     assert volumes(deployment) == volumes(deployment, sentinels=True) == {None}
     # Pulumi's state still has the ignored claim templates, which must not reach the API server.
     deployment.stack.merge("sessions", restart="now")

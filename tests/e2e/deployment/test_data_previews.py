@@ -56,7 +56,7 @@ def test_preview_warns_although_the_list_is_out_of_date(stack: Stack) -> None:
     assert "`instances` lists cache, which the program has not declared" in text_of(stack.run("preview"))
 
 
-def test_preview_without_changes_names_the_consent(stack: Stack) -> None:
-    write_program(stack, ["cache"], ["cache"], allowDataLoss=True)
+def test_preview_without_changes_names_a_used_consent(stack: Stack) -> None:
+    write_program(stack, ["cache"], ["cache"], allowDataLoss=stack.code("cache"))
     stack.up()
-    assert "`allowDataLoss` is set" in text_of(stack.run("preview", "--expect-no-changes"))
+    assert "approves nothing" in text_of(stack.run("preview", "--expect-no-changes"))

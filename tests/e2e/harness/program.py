@@ -29,8 +29,10 @@ from tests.e2e.harness.environment import CHECKOUT, environment
 from tests.e2e.harness.events import EventLog
 from tests.e2e.harness.processes import all_processes, command_line, descendants, session_of
 from tests.releases.upgrade_steps import downgraded, upgraded
+from tests.support.consent import new_code
 from tests.support.package import isolated_python_path
 from valkeyctl.kube.records.compatibility import is_newer
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.version import VERSION
 
 #: Only ends a command that is stuck. Two deployments that share two slow cores can need minutes for an ordinary update.
@@ -280,6 +282,11 @@ class Stack:
         """Set top-level keys in the spec of an instance and keep its other keys. None removes a key."""
         merged = {**self.spec(instance), **changes}
         self.change(instance, {key: value for key, value in merged.items() if value is not None})
+
+    def code(self, instance: str, loss: Loss = Loss.LOST_DATA) -> str:
+        """Return an unused value of `allowDataLoss` for a loss without a subject, which saves a preview."""
+        owner = f"organization/valkey/{self.name}/{instance}"
+        return new_code(loss, owner=owner, namespace=self.namespace, instance=instance)
 
     def start(self, *arguments: str, stack: bool = True, env: Mapping[str, str] | None = None) -> Running:
         """Start a pulumi command in the background."""

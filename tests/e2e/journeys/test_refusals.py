@@ -18,6 +18,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 from tests.e2e.journeys import steps
+from valkeyctl.operations.inputs.consent import Loss
 
 SPEC = tiny(replicas=0)
 #: Instance name -> its spec, the wrong key, and a word that the error for that key must contain.
@@ -39,7 +40,7 @@ UNSAFE_CHANGES: dict[str, tuple[dict[str, Any], tuple[str, ...]]] = {
         ("temporary replica s0-1", "Insufficient cpu", "allowDowntime"),
     ),
     "image-without-valkey": (
-        {**SPEC, "image": "localhost/python:unversioned", "allowDataLoss": True},
+        {**SPEC, "image": "localhost/python:unversioned"},
         ("not a supported Valkey", "no valkey-server"),
     ),
     "value-that-the-server-rejects": (
@@ -155,7 +156,7 @@ def test_replacing_the_dynamic_resources_deletes_nothing(deployment: Deployment[
 
 def test_data_loss_is_accepted_with_consent_and_reported(deployment: Deployment[Cluster]) -> None:
     (cluster,), before = deployment.instances, deployment.pod_uids()
-    deployment.change(restart="now", allowDowntime=True, allowDataLoss=True)
+    deployment.change(restart="now", allowDowntime=True, allowDataLoss=deployment.stack.code(INSTANCE))
     # With these flags the engine passes extra arguments to the provider process, which must still report progress.
     result = deployment.stack.up("--logflow", "-v=9", "--logtostderr")
     assert any(mark.text.startswith("say SlotAssignment") and "s0-0" in mark.text for mark in result.log.marks)
@@ -174,7 +175,8 @@ def test_only_copy_gets_a_volume_through_a_temporary_replica(deployment: Deploym
 
 
 def test_forgotten_allow_downtime_does_not_lose_the_data_with_the_volume(deployment: Deployment[Cluster]) -> None:
-    deployment.change(persistence=False, allowDowntime=True, allowDataLoss=True)
+    code = deployment.stack.code(INSTANCE, Loss.REMOVED_VOLUMES)
+    deployment.change(persistence=False, allowDowntime=True, allowDataLoss=code)
     steps.assert_refused(deployment.stack.run("preview", expect=None), "would lose all data", "allowDowntime")
 
 

@@ -14,6 +14,7 @@ from tests.e2e.harness.kills import PROVIDER, kill_at
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, without_healing
 from tests.e2e.journeys.steps import TIMEOUT_S, assert_refused
+from tests.support.consent import printed_code
 
 pytestmark = pytest.mark.xdist_group("repair")
 
@@ -129,9 +130,10 @@ def test_shard_without_a_copy_needs_consent(deployment: Deployment[Cluster], clu
     for ordinal in range(2):
         kube.delete("pods", stack.namespace, f"{INSTANCE}-s2-{ordinal}", grace_s=1)
     eventually("the shard's Pods are deleted", lambda: len(cluster.pods()) == 4, timeout_s=TIMEOUT_S)
-    assert_refused(stack.up(expect=None), "10922-16383", "allowDataLoss")
+    refusal = stack.up(expect=None)
+    assert_refused(refusal, "10922-16383")
 
-    deployment.change(allowDataLoss=True)
+    deployment.change(allowDataLoss=printed_code(refusal.output))
     assert "accept DATA LOSS because `allowDataLoss` is set: shard 2" in stack.run("up", "--yes").output
     assert probe.layout(cluster.ready()) == layout
     assert cluster.client.lost(INSTANCE, kept) == []

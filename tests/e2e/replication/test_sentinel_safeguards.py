@@ -43,7 +43,7 @@ def test_blocked_primary_is_killed_and_an_empty_one_waits_for_consent(sandbox: S
         eventually("the empty member runs as a replica", lambda: reports("slave"), timeout_s=TIMEOUT_S)
         assert "allowDataLoss" in str(status(group.stack, group.name))
 
-        group.stack.merge(group.name, allowDataLoss=True)
+        group.stack.merge(group.name, allowDataLoss=group.stack.code(group.name))
         running = group.stack.start("up", "--yes", "--skip-preview")
         eventually("the empty member is promoted", lambda: reports("master"), timeout_s=TIMEOUT_S)
     assert "DATA LOSS" in group.stack.finish(running).output

@@ -28,6 +28,7 @@ from tests.e2e.harness.s3 import s3_server
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.journeys.commands import status
 from tests.e2e.journeys.steps import assert_refused
+from tests.support.consent import printed_code
 
 PASSWORD = "password-of-the-standby"  # noqa: S105 - only for the test servers
 RW = service(f"{INSTANCE}-rw")
@@ -242,16 +243,18 @@ def test_partition_forced_promotion_and_failback(sites: Sites) -> None:
         assert west.source()["lagSeconds"] >= 5
 
         west.declare(east, enabled=False)
-        assert_refused(west.group.stack.run("preview", expect=None), "last heard from the source", "allowDataLoss")
-        west.declare(east, enabled=False, allowDataLoss=True)
+        refusal = west.group.stack.run("preview", expect=None)
+        assert_refused(refusal, "last heard from the source")
+        west.declare(east, enabled=False, allowDataLoss=printed_code(refusal.output))
         assert "NOT fenced" in west.up().output
         sites.written += west.group.client.write(RW, 100, first=6_000_000)
 
     east.declare(west, enabled=True)
-    assert_refused(east.group.stack.up(expect=None), "allowDataLoss", "discarding its data")
+    refusal = east.group.stack.up(expect=None)
+    assert_refused(refusal, "discarding its data")
     east.group.healed()
     assert east.group.client.lost(RW, lost) == []
-    east.declare(west, enabled=True, allowDataLoss=True)
+    east.declare(west, enabled=True, allowDataLoss=printed_code(refusal.output))
     assert "created backup" in east.up().output
     east.await_writes(sites.written)
     assert east.group.client.lost(RW, lost) == lost

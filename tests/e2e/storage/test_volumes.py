@@ -13,6 +13,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.journeys import commands, steps
 from tests.e2e.journeys.steps import RETAINED_VOLUMES, TIMEOUT_S, assert_refused
+from tests.support.consent import printed_code
 
 pytestmark = pytest.mark.xdist_group("volumes")
 
@@ -125,8 +126,8 @@ def test_new_deployment_without_a_shard_needs_consent(
     for ordinal in range(2):
         kube.delete(CLAIMS, stack.namespace, f"data-{INSTANCE}-s1-{ordinal}")
     deployment.change(shards=2)
-    assert_refused(stack.up(expect=None), "allowDataLoss")
-    deployment.apply(allowDataLoss=True, persistence={**RETAINED_VOLUMES, "reclaimPolicy": "Delete"})
+    code = printed_code(stack.up(expect=None).output)
+    deployment.apply(allowDataLoss=code, persistence={**RETAINED_VOLUMES, "reclaimPolicy": "Delete"})
     cluster.ready()
 
 

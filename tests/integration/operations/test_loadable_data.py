@@ -15,11 +15,13 @@ from tests.integration.operations.group_preflight import preflight_inputs
 from tests.integration.operations.rollout_env import rollout_envs
 from tests.integration.providers.replication_env import FIRST, SECOND, STATUS, GroupEnv, common_inputs, group_env
 from tests.support import example_module
+from tests.support.consent import new_code, printed_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.preflight_checks import refusals
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.connection.client import Client, Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.observe.contents import scan_module_types
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -61,7 +63,7 @@ def restart(env: GroupEnv, member: Member, **options: str) -> None:
 def test_database_with_keys_or_clients_is_refused_and_higher_ones_can_go(env: GroupEnv) -> None:
     for key in "abc":
         run(env.group, FIRST, 9, "SET", key, "1")
-    refusal = refusals(databases(env, 16), databases(env, 9, allow_data_loss=True))
+    refusal = refusals(databases(env, 16), databases(env, 9, consent=new_code(Loss.UNCHECKED_DATABASES, "9")))
     assert "cannot lower `databases` from 16 to 9" in refusal
     assert "database 9 has 3 keys" in refusal
     assert "at least 10" in refusal
@@ -111,7 +113,7 @@ def test_one_server_per_shard_must_respond(env: GroupEnv) -> None:
     assert refusals(olds, news) == "", "a revert of a higher number must pass while the new Pod is broken"
     env.group.servers[FIRST].kill()
     assert "no server of s0 responds" in refusals(olds, news)
-    assert refusals(olds, {**news, "allow_data_loss": True}) == ""
+    assert refusals(olds, {**news, "consent": printed_code(refusals(olds, news))}) == ""
 
 
 def test_update_records_what_its_servers_provide(env: GroupEnv, fake: FakeApi) -> None:

@@ -24,6 +24,7 @@ from tests.integration.providers.replication_env import (
     GroupEnv,
     group_env,
 )
+from tests.support.consent import new_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.cli.collect import find_instances, overview
@@ -343,7 +344,7 @@ def test_empty_restart_fails_only_its_own_update_and_only_without_consent(
         fake.objects[STATUS]["data"]["contents.s0"] = had_keys
         monkeypatch.setattr(UpdateContext, "keep_waiting", report_late)
         if has_consent:
-            env.update(allow_data_loss=True)
+            env.update(consent=new_code())
             assert "DATA LOSS: a primary restarted empty" in capsys.readouterr().err
         else:
             with pytest.raises(UpdateFailedError, match="lost its data"):

@@ -10,6 +10,7 @@ from tests.dataplane.background import Background
 from tests.dataplane.replication_group import UNUSED_ADDRESS, Writer
 from tests.dataplane.servers import PORT
 from tests.integration.providers.replication_env import FIRST, SECOND, THIRD, GroupEnv, group_env
+from tests.support.consent import new_code, printed_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import unschedulable
 from valkeyctl.dataplane.model import Member
@@ -182,11 +183,11 @@ def test_lost_primary_with_newer_writes_requires_allow_data_loss(
     with Agents(env) as agents:
         env.create()
         env.group.kill(FIRST)
-        with pytest.raises(UpdateFailedError, match=r"s0-0 may have unreplicated writes.*`allowDataLoss: true`"):
+        with pytest.raises(UpdateFailedError, match=r"s0-0 may have unreplicated writes") as raised:
             env.update(timeout_s=5.0)
         assert agents.promoted == [FIRST]
         with pytest.raises(UpdateFailedError, match="s0-0: wait until it responds"):
-            env.update(timeout_s=5.0, allow_data_loss=True)
+            env.update(timeout_s=5.0, consent=printed_code(raised.value))
         assert agents.promoted == [FIRST, SECOND]
     assert env.group.replication_info(THIRD)["master_host"] == env.group.servers[SECOND].host
 
@@ -204,7 +205,7 @@ def test_sole_candidate_is_replaced_only_if_unscheduled_and_loss_allowed(
 
     def holder(*, allow_data_loss: bool) -> str:
         with pytest.raises(UpdateFailedError):
-            env.update(timeout_s=4.0, allow_data_loss=allow_data_loss)
+            env.update(timeout_s=4.0, consent=new_code() if allow_data_loss else "")
         return str(env.fake.objects[LEASE]["spec"]["holderIdentity"])
 
     assert holder(allow_data_loss=True) == "sessions-s0-0"
@@ -285,7 +286,7 @@ def test_unreachable_holder_with_volume_requires_allow_data_loss(
     env.group.kill(FIRST)
     for allow_data_loss, holder in ((False, "sessions-s0-0"), (True, "")):
         with pytest.raises(UpdateFailedError):
-            env.update(timeout_s=4.0, allow_data_loss=allow_data_loss)
+            env.update(timeout_s=4.0, consent=new_code() if allow_data_loss else "")
         assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == holder
 
 

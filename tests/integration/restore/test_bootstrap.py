@@ -35,6 +35,7 @@ from tests.integration.restore.harness import (
     Servers,
     store_backup,
 )
+from tests.support.consent import new_code, printed_code
 from tests.support.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
 from tests.support.specs import IN_MEMORY
 from tests.support.timeouts import wait_until
@@ -54,6 +55,7 @@ from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.records.status import parse_status, write_bootstrap
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.steps.bootstrap import lifecycle, lockout
 from valkeyctl.operations.steps.pods.jobs import main_container
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
@@ -131,6 +133,10 @@ class Stage:
         self.env.more["bootstrap"] = spec
         (failure,) = PrimaryAssignmentProvider().check(self.env.outs, inputs).failures
         return failure.reason
+
+    def consent(self) -> None:
+        """Add the line that the preview asks for."""
+        self.env.more["consent"] = printed_code(self.refusal())
 
     def preview(self, capsys: Capture, **more: Any) -> str:
         capsys.readouterr()
@@ -325,19 +331,17 @@ def damaged(stage: Stage, origin: Servers) -> Stage:
     stage.execute("SET", "current", "value")
     store_backup(origin, stage.pod.storage)
     stage.declare(backup=VOLUME, inPlace={"token": "first"})
-    stage.env.more["allow_data_loss"] = True
     return stage
 
 
 @pytest.mark.core
 def test_restore_in_place_runs_once_per_token(damaged: Stage, capsys: Capture) -> None:
     env = damaged.env
-    env.more["allow_data_loss"] = False
     assert "allowDataLoss" in damaged.refusal()
     assert "discard all data (1 key now)" in capsys.readouterr().err
-    env.more["allow_data_loss"] = True
     for token in ("first", "second"):
         damaged.declare(backup=VOLUME, inPlace={"token": token})
+        damaged.consent()  # The line of the first restore is still in the spec, and does not approve the second.
         assert env.update()["phase"] == "Ready"
         assert (damaged.keys, damaged.is_locked) == (FILLED, False), "a safety backup is never the latest"
         damaged.execute("SET", "newer", "value")
@@ -353,6 +357,7 @@ def test_restore_in_place_runs_once_per_token(damaged: Stage, capsys: Capture) -
 
 def test_backup_of_another_tenant_is_restored_only_from_a_named_location(damaged: Stage, capsys: Capture) -> None:
     damaged.declare(backup={}, inPlace={"token": "first"})
+    damaged.consent()
     with pytest.raises(ValkeyctlError, match=f"(?s)has no backup.*{BACKUP} of test/sessions"):
         damaged.env.update()
     assert (damaged.keys, damaged.is_locked) == (1, False)
@@ -363,6 +368,7 @@ def test_backup_of_another_tenant_is_restored_only_from_a_named_location(damaged
     assert hold.exists()
 
     damaged.declare(backup=VOLUME, inPlace={"token": "first"})
+    damaged.consent()
     damaged.env.update()
     assert damaged.keys == FILLED
     assert f"read backup {BACKUP} of test/sessions" in capsys.readouterr().err
@@ -383,7 +389,8 @@ def test_record_that_a_pod_has_written_discards_no_data(stage: Stage, origin: Se
     env = stage.env
     env.create()
     stage.declare(source=source_of(origin), **in_place)
-    env.more["allow_data_loss"] = True
+    if in_place:
+        stage.consent()
     env.update()
     restore_job = stage.jobs[-1]
     stage.execute("SET", "precious", "value")
@@ -430,9 +437,9 @@ def test_restore_without_a_record_of_the_discard_resumes_with_consent(
 ) -> None:
     fail_halfway(stage, origin, during_copy)
     del stage.env.fake.objects[DECLARED]["data"]["discard"]
-    assert "allowDataLoss" in stage.refusal()
+    stage.consent()
     assert "DATA LOSS: discard all data" in capsys.readouterr().err
-    stage.env.create(allow_data_loss=True)
+    stage.env.create()
     assert (stage.keys, stage.is_locked) == (FILLED, False)
 
 
@@ -441,6 +448,7 @@ def test_failure_before_the_first_write_returns_the_instance_to_its_clients(dama
     def fail(*_: object) -> None:
         raise StorageError(fault, remedy="Free space.")
 
+    damaged.consent()
     file = damaged.pod.storage / BACKUP / "shard-0.rdb"
     intact = file.read_bytes()
     with pytest.MonkeyPatch.context() as patch:
@@ -461,6 +469,7 @@ def test_failure_before_the_first_write_returns_the_instance_to_its_clients(dama
 
 
 def test_failed_restore_in_place_can_return_to_the_safety_backup(damaged: Stage, during_copy: DuringCopy) -> None:
+    damaged.consent()
     during_copy(kill)
     with pytest.raises(ValkeyctlError, match="before-restore has the previous data"):
         damaged.env.update()
@@ -477,6 +486,7 @@ def test_failed_restore_in_place_can_return_to_the_safety_backup(damaged: Stage,
 
 def test_backup_that_overlaps_a_whole_restore_is_discarded(damaged: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     damaged.declare(backup=VOLUME, inPlace={"token": "first", "backupFirst": False})
+    damaged.consent()
     monkeypatch.setattr(BackupRun, "_reconcile_files", lambda *_: damaged.env.update())
     assert "began during the backup" in damaged.run("create").error.cause
     assert [path.parent.name for path in damaged.pod.storage.glob("*/manifest.json")] == [BACKUP]
@@ -495,6 +505,7 @@ def test_update_that_is_killed_before_the_first_write_suspends_only_retention(
 
 
 def test_losses_are_named_until_the_data_is_restored(damaged: Stage, capsys: Capture) -> None:
+    damaged.consent()
     last = {"name": BACKUP, "time": "2026-11-30T03:00:00Z"}
     status = damaged.env.fake.objects[STATUS]["data"]
     status |= {"lastBackup": json.dumps(last), "emptyRestart": json.dumps(last)}
@@ -511,7 +522,7 @@ def test_losses_are_named_until_the_data_is_restored(damaged: Stage, capsys: Cap
 def test_instance_with_data_is_refused_even_with_consent(stage: Stage, origin: Servers) -> None:
     stage.env.create()
     stage.declare(source=source_of(origin))
-    stage.env.more["allow_data_loss"] = True
+    stage.env.more["consent"] = new_code(Loss.RESTORE, f"{stage.env.more['bootstrap']['origin']} ")
     checked = stage.env.inputs()
     stage.execute("SET", "precious", "value")
     assert "already has data" in stage.refusal()
@@ -526,12 +537,12 @@ def test_removing_the_key_serves_a_partial_copy_only_with_consent(
     fail_halfway(stage, origin, during_copy)
     stage.env.outs = stage.env.inputs()
     del stage.env.more["bootstrap"], stage.env.fake.objects[JOB_STATUS]  # Pulumi deletes it, even in a pause.
-    with pytest.raises(ValkeyctlError, match="allowDataLoss"):
+    with pytest.raises(ValkeyctlError, match="allowDataLoss") as raised:
         stage.env.create()
     assert stage.is_locked
-    stage.env.changes(allow_data_loss=True)
+    stage.env.changes(consent=printed_code(raised.value))
     assert "serve a partial copy" in capsys.readouterr().err
-    assert stage.env.create(allow_data_loss=True)["phase"] == "Ready"
+    assert stage.env.create(consent=printed_code(raised.value))["phase"] == "Ready"
     assert not stage.is_locked
     assert "keeps an incomplete copy" in capsys.readouterr().err
     stage.declare(backup=VOLUME)

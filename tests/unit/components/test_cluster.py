@@ -130,9 +130,9 @@ def test_volume_counts_as_persistent_only_with_aof_or_rdb(config: dict[str, Any]
 
 @pytest.mark.parametrize("allowed", [False, True])
 def test_only_the_spec_consents_to_data_loss_and_downtime(*, allowed: bool) -> None:
-    stack = declare("cluster", **({"allowDataLoss": True, "allowDowntime": True} if allowed else {}))
+    stack = declare("cluster", **({"allowDataLoss": "restore-1-0123abcd", "allowDowntime": True} if allowed else {}))
     preflight, slots = stack["Preflight sessions"].inputs, stack["SlotAssignment sessions"].inputs
-    assert {preflight["allow_data_loss"], preflight["allow_downtime"], slots["allow_data_loss"]} == {allowed}
+    assert {"consent" in preflight, preflight["allow_downtime"], "consent" in slots} == {allowed}
 
 
 def test_user_secret_is_referenced_but_not_managed() -> None:

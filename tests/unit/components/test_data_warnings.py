@@ -1,4 +1,4 @@
-"""The warnings of a program about a standing consent to lose data, and about an outdated list of instances."""
+"""The warnings of a program about an outdated list of instances."""
 
 from collections.abc import Callable
 from typing import Any
@@ -7,13 +7,9 @@ import pulumi
 import pytest
 from pulumi.runtime.sync_await import _sync_await
 
-from tests.golden.render import record_config
 from tests.support.specs import IN_MEMORY
-from tests.unit.components.input_values import unknown
-from tests.unit.components.recording import ARCHITECTURES, declare, record
+from tests.unit.components.recording import record
 from valkey_components import Namespace, ValkeyReplica
-
-CONSENT = "`allowDataLoss` is set"
 
 
 def cache(component: str, namespace: Any, **more: Any) -> None:
@@ -23,26 +19,6 @@ def cache(component: str, namespace: Any, **more: Any) -> None:
 
 def warnings_of(program: Callable[[], None]) -> list[str]:
     return record(program, preview=True).warnings
-
-
-@pytest.mark.parametrize("architecture", ARCHITECTURES)
-def test_consent_in_an_instance_is_named(architecture: str) -> None:
-    (warning,) = declare(architecture, allowDataLoss=True).warnings
-    assert warning.startswith(f"instance sessions: {CONSENT}")
-
-
-def test_consent_in_the_defaults_is_named_for_each_instance_that_inherits_it() -> None:
-    defaults = IN_MEMORY | {"architecture": "replica", "allowDataLoss": True}
-    instances = {"a": {}, "b": {"allowDataLoss": False}}
-    (warning,) = record_config({"valkey:defaults": defaults, "valkey:instances": instances}).warnings
-    assert warning.startswith(f"instance a: {CONSENT}")
-
-
-def test_consent_in_an_output_is_named_while_other_arguments_are_unknown() -> None:
-    (warning,) = warnings_of(
-        lambda: cache("a", "shop", image=unknown(), allow_data_loss=pulumi.Output.from_input(val=True))
-    )
-    assert CONSENT in warning
 
 
 def test_removed_instance_that_is_still_listed_is_reported() -> None:

@@ -63,12 +63,12 @@ def test_healing_is_off_when_disabled_or_paused() -> None:
     assert not cluster_state(OWNER, SPEC, paused=True).may_heal
 
 
-def test_allow_data_loss_and_kubeconfig_are_not_published(api: Api, fake: FakeApi) -> None:
+def test_consent_and_kubeconfig_are_not_published(api: Api, fake: FakeApi) -> None:
     state = cluster_state(OWNER, SPEC)
     values = {key: value for key, value in vars(state).items() if key != "replication"}
-    inputs = ClusterInputs(**values, allow_data_loss=True, kubeconfig="very-secret")
+    inputs = ClusterInputs(**values, consent="lose-data-1-0123abcd", kubeconfig="very-secret")
     write_desired_state(api, "valkey", inputs)
-    assert not re.search("allow_data_loss|very-secret", fake.objects[PATH]["data"][KEY])
+    assert not re.search("lose-data|very-secret", fake.objects[PATH]["data"][KEY])
     assert read_desired_state(api, "valkey", "sessions") == cluster_state(OWNER, SPEC)
 
 

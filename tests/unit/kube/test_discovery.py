@@ -141,7 +141,7 @@ def test_missing_pods_report_the_cause(discovery: MemberDiscovery, fake: FakeApi
     assert (states["s0-1"].reason, states["s0-1"].message) == ("FailedCreate", "exceeded quota: few")
     assert states["s0-1"].stuck
     assert states["s1-0"].reason == "NoStatefulSet"
-    assert "restart empty, which requires `allowDataLoss: true`" in suggest_fixes([states["s1-0"]])[1]
+    assert "restart empty, which requires `allowDataLoss`" in suggest_fixes([states["s1-0"]])[1]
     assert describe_pod_problems(list(states.values())) == [
         "sessions-s0-1: FailedCreate (exceeded quota: few)",
         "sessions-s1-0, sessions-s1-1: NoStatefulSet (StatefulSet sessions-s1 does not exist)",

@@ -245,7 +245,7 @@ def test_replacing_only_copy_requires_consent() -> None:
     step = next_step(simulate_rollout(spec_of(3, 0)))
     assert isinstance(step, Refuse)
     assert "s0-0 has the only copy" in step.cause
-    assert "allowDataLoss: true" in step.remedy
+    assert "allowDataLoss" in step.remedy
 
 
 def test_persistent_only_copies_are_replaced_one_at_a_time() -> None:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.consent import new_code, printed_code
 from tests.support.desired_states import group_state
 from tests.unit.dataplane.replication.views import DOWN, change, formed, gone
 from tests.unit.kube.fake_api import FakeApi
@@ -25,6 +26,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.check.checks import check_source
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.props import parse_inputs
 from valkeyctl.operations.plan.rollout_model import Replace
 from valkeyctl.operations.topology.replication import describe_promotion
@@ -161,7 +163,7 @@ def test_promotion_needs_the_position_of_a_fenced_source(
     [
         ({"promotion_token": "id:100"}, None, 60),
         ({"promotion_token": "id:100"}, SourceReport(), 10),
-        ({"promotion_token": "id:100", "allow_data_loss": True}, None, 10),
+        ({"promotion_token": "id:100", "consent": new_code(Loss.FORCED_PROMOTION)}, None, 10),
         ({}, None, 10),
     ],
 )
@@ -183,16 +185,17 @@ def test_preview_of_the_cutover_warns_of_writes(fake: FakeApi) -> None:
     assert line.startswith("cut over from old:6379")
     assert all(fact in line for fact in ("automatic failover", "cannot be undone"))
     busy = replace(live, report=replace(CAUGHT_UP, idle_s=0.0))
-    assert preview(fake, busy)[1] == "!the cutover cannot finish yet: the source still accepts writes"
-    assert "DATA LOSS" in preview(fake, busy, allow_data_loss=True)[1]
+    warning = preview(fake, busy)[1]
+    assert warning.startswith("!the cutover cannot finish yet: the source still accepts writes")
+    assert "DATA LOSS" in preview(fake, busy, consent=printed_code(warning))[1]
 
 
 def test_preview_of_a_forced_promotion_shows_the_last_contact(fake: FakeApi) -> None:
     record = SourceRecord(replication_id="id", heard_at=time.time() - 130, current_at=time.time() - 430)
     live = LiveSource(SourceConfig(host="old", standby=True), record, following(), None)
-    with pytest.raises(BlockedError, match="last heard from the source 2m ago"):
+    with pytest.raises(BlockedError, match="last heard from the source 2m ago") as raised:
         preview(fake, live)
-    loss, risk = preview(fake, live, allow_data_loss=True)
+    loss, risk = preview(fake, live, consent=printed_code(raised.value))
     assert all(fact in loss for fact in ("!accept DATA LOSS", "2m ago", "up to 7m ago"))
     assert "NOT fenced" in risk
     silent = replace(live.view, outcomes={**live.view.outcomes, B: Absent(B)})
@@ -239,7 +242,8 @@ def test_preview_shows_data_that_a_standby_would_discard(fake: FakeApi) -> None:
     standby = LiveSource(SourceConfig(host="old", standby=True), None, following(), diverged)
     active = LiveSource(None, None, formed().view(), None)
     assert "DATA LOSS" not in preview(fake, standby, source=STANDBY)[0]
-    with pytest.raises(BlockedError, match="without discarding its data"):
+    with pytest.raises(BlockedError, match="without discarding its data") as raised:
         preview(fake, active, source=STANDBY)
     for live in (standby, active):
-        assert preview(fake, live, source=STANDBY, allow_data_loss=True)[0].startswith("!accept DATA LOSS")
+        lines = preview(fake, live, source=STANDBY, consent=printed_code(raised.value))
+        assert lines[0].startswith("!accept DATA LOSS")

@@ -20,6 +20,7 @@ from valkeyctl.kube.leases.primary import (
     with_holder,
 )
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.retained import RETAINED_STATE_ANNOTATION, read_retained_state
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     ensure_status,
@@ -33,8 +34,6 @@ from valkeyctl.kube.records.status import (
 from valkeyctl.operations.inputs.props import InstanceRef
 from valkeyctl.operations.steps.teardown import (
     MAX_FULL_COPIES,
-    RETAINED_STATE_ANNOTATION,
-    read_retained_state,
     save_retained_state,
     wait_for_pods_to_stop,
 )

@@ -44,7 +44,7 @@ def test_status_is_read_after_acquiring_update_lease(fake: FakeApi, monkeypatch:
     assert formed_values == [True]
 
 
-DATA_LOSS, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a foreign node", "")
+DATA_LOSS, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss`."), Blocked("a foreign node", "")
 
 
 @pytest.mark.parametrize(

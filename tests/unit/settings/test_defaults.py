@@ -108,10 +108,17 @@ def test_conflict_with_default_is_reported_at_instance_path() -> None:
             ({key: 1}, f"valkey:defaults.{key} = 1: cannot be a default; set it on each instance")
             for key in ("primary", "switchover", "primaries", "slots")
         ),
+        ({"allowDataLoss": "lose-data-1-0123abcd"}, "cannot be a default. Remove it"),
     ],
 )
 def test_invalid_defaults_are_rejected(defaults: Any, line: str) -> None:
-    assert line in parsed(defaults, {"a": {}})[0]
+    assert any(line in reported for reported in parsed(defaults, {"a": {}})[0])
+
+
+@pytest.mark.parametrize("value", [True, "yes", "", "lose-data"])
+def test_standing_consent_is_rejected_with_the_correction(value: Any) -> None:
+    (line,), _ = parsed({}, {"a": {"persistence": False, "allowDataLoss": value}})
+    assert all(fact in line for fact in ("a.allowDataLoss", "Remove the key", "prints the line to add"))
 
 
 def test_secret_defaults_are_refused() -> None:

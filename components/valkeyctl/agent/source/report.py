@@ -66,6 +66,15 @@ class SourceProblem:
         return ValkeyctlError(self.what, where=key, cause=self.cause, remedy=self.remedy)
 
 
+def divergence_remedy(consent_line: str, *, standby: bool) -> str:
+    """Return the choices for an instance that has data which its source lacks."""
+    keep = "promote this standby" if standby else "remove `bootstrap`"
+    return (
+        f"To replace the data with that of the source, set {consent_line}. To make the instance writable with its "
+        f"data, {keep}."
+    )
+
+
 @dataclass(frozen=True, kw_only=True)
 class SourceReport:
     """One observation of the source and of the server that replicates it. It contains no secret.

@@ -25,6 +25,7 @@ from valkeyctl.agent.source.report import (
     SourceReport,
     capacity_problem,
     describe_server,
+    divergence_remedy,
     incompatibility,
     link_problem,
     waiting_client_name,
@@ -33,7 +34,7 @@ from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.dataplane.connection.tls import context_of, load_pair
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count
-from valkeyctl.dataplane.model import one_line
+from valkeyctl.dataplane.model import CONSENT_LINE, one_line
 from valkeyctl.dataplane.replication.model import History, ServerView, commit_address, history_of, server_view
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.api.errors import KubeError
@@ -295,12 +296,10 @@ class SourceSession:
         is_admitted = sample.history.replication_id == self.relay.stream_id and not was_primary
         if is_admitted or not (cause := divergence(record, sample)):
             return SourceReport(continues=True)
-        keep = "promote this standby" if self.source.standby else "remove `bootstrap`"
         problem = SourceProblem(
             f"the instance keeps its data, because {self.source.address} does not have it",
             cause,
-            f"To replace the data with that of the source, set `allowDataLoss: true` for one `pulumi up`. To make the "
-            f"instance writable with its data, {keep}.",
+            divergence_remedy(CONSENT_LINE, standby=self.source.standby),
         )
         return SourceReport(problem=problem, diverged=True)
 

@@ -26,7 +26,7 @@ _REMEDY_RESET = (
 )
 _REMEDY_CHECK_DATA = (
     "Check whether that cluster holds this instance's data: the instance was Ready before, and no reachable member "
-    "owns slots. To leave that cluster and start empty, set `allowDataLoss: true` for the instance."
+    "owns slots. To leave that cluster and start empty, set {}."
 )
 
 
@@ -56,7 +56,7 @@ def separate_from_foreign(state: ClusterState, builder: PlanBuilder[Action]) -> 
     elif state.owned or state.loss_accepted:
         remedy = _REMEDY_SEPARATE
     else:
-        remedy = _REMEDY_CHECK_DATA
+        remedy = _REMEDY_CHECK_DATA.format(state.spec.consent_line)
     grace_s = 0.0 if holds_data else FOREIGN_GRACE_S
     for stale in state.foreign_nodes:
         if reporters := sorted(stale.entries.keys() - leaving):

@@ -112,7 +112,6 @@ def _union(ids: Iterable[Set[str]]) -> frozenset[str]:
     return frozenset(chain.from_iterable(ids))
 
 
-ALLOW_DATA_LOSS_HINT = "`allowDataLoss: true` for the instance to assign the slots to empty nodes."
 PING_PERIOD_S = 10.0
 """The default of `repl-ping-replica-period`: how often a primary pings its replicas."""
 
@@ -260,7 +259,7 @@ def _possible_recovery(state: ClusterState, stale: StaleNode) -> str:
         return f"{stale} returns; no replica with its data is reachable"
     away = [g for g in state.stale_nodes if g.kind is StaleKind.AWAY and _replicates(g, stale)]
     if awaited := [replica for replica in away if not _is_given_up(state, replica)]:
-        hint = "" if state.spec.accept_data_loss else "; to continue without it, set `allowDataLoss: true`"
+        hint = "" if state.spec.accept_data_loss else f"; to continue without it, set {state.spec.consent_line}"
         return f"{awaited[0]} returns; it may have the only copy of the data of {stale}{hint}"
     # The member with its name has a new ID, but the old node may be alive until its peers detect a failure.
     return f"{stale} is marked as failed" if stale.seen_alive else ""
@@ -302,16 +301,21 @@ def _no_majority(state: ClusterState, stale: StaleNode) -> Blocked:
 
 
 def recovery_hint(state: ClusterState) -> str:
-    """Return the remedy for lost data, without `ALLOW_DATA_LOSS_HINT`. Only PVCs allow recovery."""
-    return "Restore a Pod of the shard with its volume, or set" if state.spec.persistent else "Set"
+    """Return the remedy for lost data. Only PVCs allow recovery."""
+    recovery = "Restore a Pod of the shard with its volume. " if state.spec.persistent else ""
+    return recovery + _consent_hint(state)
+
+
+def _consent_hint(state: ClusterState) -> str:
+    return f"To give up the data and assign the slots to empty nodes, set {state.spec.consent_line}."
 
 
 def _data_gone(state: ClusterState, stale: StaleNode) -> Blocked:
     shard = state.shard_of_stale[stale.node_id]
     undeclared = _setting_to_restore(state, stale)
     where = "" if undeclared else f"shard {shard}: "
-    remedy = f"Set {undeclared} again to restore it from its volume, or set" if undeclared else recovery_hint(state)
+    restoration = f"Set {undeclared} again to restore it from its volume. {_consent_hint(state)}"
     return Blocked(
         f"{where}{stale} and every copy of its data are gone; slots {state.lost[stale.node_id]} have no owner",
-        f"{remedy} {ALLOW_DATA_LOSS_HINT}",
+        restoration if undeclared else recovery_hint(state),
     )

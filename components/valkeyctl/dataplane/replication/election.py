@@ -15,8 +15,6 @@ from valkeyctl.dataplane.replication.model import ServerView, SwitchoverState, i
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Unreachable
 
-_ALLOW_DATA_LOSS = "set `allowDataLoss: true` on the instance"
-
 
 @dataclass(frozen=True)
 class PrimaryChoice:
@@ -111,8 +109,8 @@ def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> P
     return PrimaryChoice(
         problem=Blocked(
             f"split brain: {names} are primaries with diverged writes, and none is known to be the elected one",
-            "Run REPLICAOF on the primary whose writes can be discarded, "
-            f"or {_ALLOW_DATA_LOSS} to keep the primary with the most keys.",
+            "Run REPLICAOF on the primary whose writes can be discarded. "
+            f"To keep the primary with the most keys instead, set {state.spec.consent_line}.",
         )
     )
 
@@ -179,8 +177,8 @@ def _most_advanced(state: ReplicationState, with_data: Sequence[ServerView]) -> 
     advice = f"Wait for {missing}, which may return with the newest data. Otherwise, run" if missing else "Run"
     return Blocked(
         f"there is no primary, and the member with the newest data cannot be determined: {key_counts}",
-        f"{advice} REPLICAOF NO ONE on the member whose data you want to keep, "
-        f"or {_ALLOW_DATA_LOSS} to promote the member with the most keys.",
+        f"{advice} REPLICAOF NO ONE on the member whose data you want to keep. "
+        f"To promote the member with the most keys instead, set {state.spec.consent_line}.",
     )
 
 
@@ -266,7 +264,8 @@ def _bootstrap(state: ReplicationState) -> PrimaryChoice:
     needs_consent = spec.formed and not spec.accept_data_loss
     if needs_consent:
         blocking |= set(state.may_hold_data)
-    hint = f"; to start empty instead, {_ALLOW_DATA_LOSS}" if needs_consent and spec.persistent and not running else ""
+    offers_consent = needs_consent and spec.persistent and not running
+    hint = f"; to start empty instead, set {spec.consent_line}" if offers_consent else ""
     waits = _await_missing(state, blocking, "it responds, because it may have data")
     waits = tuple(replace(wait, condition=wait.condition + hint) for wait in waits)
     had_stored_data = spec.formed and spec.persistent and not spec.empty
@@ -274,7 +273,7 @@ def _bootstrap(state: ReplicationState) -> PrimaryChoice:
         return PrimaryChoice(
             problem=Blocked(
                 "all data is lost: the instance was Ready before, but every volume is now empty",
-                f"Restore the PersistentVolumes, or {_ALLOW_DATA_LOSS} to start with an empty dataset.",
+                f"Restore the PersistentVolumes. To start with an empty dataset instead, set {spec.consent_line}.",
             )
         )
     candidate = initial_primary(

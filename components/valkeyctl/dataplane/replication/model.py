@@ -17,7 +17,7 @@ from valkeyctl.dataplane.info import (
     parse_memory,
     server_version,
 )
-from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, member_of_host
+from valkeyctl.dataplane.model import CONSENT_LINE, MAX_REPLICAS, Address, Endpoint, Member, member_of_host
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.view import Absent, ObservedServer, ObservedServers, Role, Unreachable
 
@@ -66,6 +66,7 @@ class ReplicationSpec:
             servers have lost their replication offsets.
         formed: The group has been Ready before.
         accept_data_loss: The user consents to continuing with less data than may exist elsewhere.
+        consent_line: The line of the spec that would give that consent, for messages.
         persistent: The members have volumes, so a returning member may have data.
         empty: The group is known to have had no keys when it was last observed.
         aof_is_complete: `last_primary` has loaded an AOF with every write that it acknowledged (`appendfsync always`).
@@ -88,6 +89,7 @@ class ReplicationSpec:
     last_primary: int | None = None
     formed: bool = False
     accept_data_loss: bool = False
+    consent_line: str = field(default=CONSENT_LINE, kw_only=True)
     persistent: bool = False
     empty: bool = False
     aof_is_complete: bool = False

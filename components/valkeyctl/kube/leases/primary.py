@@ -25,7 +25,8 @@ CANDIDATES_ANNOTATION = "valkeyctl/primary-candidates"
 #: A switchover request: the target Pod, or `any` for any other member. Removed when the holder changes.
 SWITCHOVER_REQUEST_ANNOTATION = "valkeyctl/switchover-request"
 ANY = "any"
-#: The Pod of a lost holder whose unreplicated data the user has agreed to lose. Removed once there is a primary again.
+#: The Pod of a lost holder whose unreplicated data the user has agreed to lose. Removed once there is a primary again,
+#: or when the update ends.
 DATA_LOSS_ANNOTATION = "valkeyctl/data-loss-accepted-for"
 #: The Pod that last wrote the Lease as the primary. The current holder may have died before it was promoted.
 LAST_PRIMARY_ANNOTATION = "valkeyctl/last-primary"
@@ -158,6 +159,11 @@ def record_data_loss_consent(api: Api, namespace: str, instance: str, holder: Me
     """
     given_up = pod_name(instance, holder)
     _annotate(api, namespace, instance, DATA_LOSS_ANNOTATION, given_up)
+
+
+def withdraw_data_loss_consent(api: Api, namespace: str, instance: str) -> None:
+    """Undo `record_data_loss_consent`. Idempotent. Raises KubeError if the request fails or there is no Lease."""
+    _annotate(api, namespace, instance, DATA_LOSS_ANNOTATION, None)
 
 
 def clear_holder(api: Api, namespace: str, lease: PrimaryLease) -> None:

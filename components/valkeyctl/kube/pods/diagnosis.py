@@ -349,7 +349,7 @@ def _workload_advice(state: PodState) -> Iterator[str]:
     if state.orphaned:
         yield "do not delete the orphaned Pods: the StatefulSet adopts them with their data"
     elif state.reason in NO_WORKLOAD_REASONS and not _is_sentinel(state):
-        yield "Pods without volumes restart empty, which requires `allowDataLoss: true` if no copy of the data is left"
+        yield "Pods without volumes restart empty, which requires `allowDataLoss` if no copy of the data is left"
 
 
 def _termination_advice(group: Sequence[PodState]) -> Iterator[str]:

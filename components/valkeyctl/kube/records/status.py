@@ -140,6 +140,14 @@ class StartedSwitchover:
 
 
 @dataclass(frozen=True)
+class ConsentRecord:
+    """The highest serial number of `allowDataLoss` with which an update has begun, and the highest that is used up."""
+
+    begun: int = 0
+    used: int = 0
+
+
+@dataclass(frozen=True)
 class InstanceStatus:
     """The last observed state of an instance.
 
@@ -176,6 +184,7 @@ class InstanceStatus:
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
         source: The position of the data in the stream of the source. Only `write_source` writes it.
         load_requirements: What a server needs to load the data. Only `write_load_requirements` writes it.
+        consent: The codes of `allowDataLoss` that updates have had. Only `write_consent` writes it.
     """
 
     phase: str
@@ -211,6 +220,7 @@ class InstanceStatus:
     zones: Mapping[str, str] = field(default_factory=dict[str, str], compare=False)
     source: SourceRecord | None = field(default=None, compare=False)
     load_requirements: LoadRequirements | None = field(default=None, compare=False)
+    consent: ConsentRecord = field(default=ConsentRecord(), compare=False)
 
     @property
     def promotion_token(self) -> str:
@@ -417,6 +427,11 @@ def write_load_requirements(api: Api, namespace: str, instance: str, requirement
     api.merge(_path(namespace, instance), {"data": {"loadRequirements": _json(requirements)}})
 
 
+def write_consent(api: Api, namespace: str, instance: str, record: ConsentRecord) -> None:
+    """Record the use of `allowDataLoss`. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"consent": _json(record)}})
+
+
 def read_kubernetes_cluster(api: Api) -> str:
     """Return the UID of `kube-system`, or "" if RBAC does not allow reading it. Raises KubeError.
 
@@ -532,6 +547,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         lost_writes=_load(data, "lostWrites", LostWrites),
         source=_load(data, "source", SourceRecord),
         load_requirements=_load(data, "loadRequirements", LoadRequirements),
+        consent=_load(data, "consent", ConsentRecord) or ConsentRecord(),
         owner=owner_of(config_map),
         original=ORIGINAL_STATUS.items() <= data.items(),
         kubernetes_cluster=data.get("kubernetesCluster") or (config_map.get("metadata") or {}).get("uid", ""),

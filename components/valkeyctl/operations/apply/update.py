@@ -23,6 +23,7 @@ from valkeyctl.kube.records.status import (
 )
 from valkeyctl.kube.stray_endpoints import delete_stray_endpoints, find_stray_slices
 from valkeyctl.operations.apply.completion import Completion
+from valkeyctl.operations.apply.consent import using_consent
 from valkeyctl.operations.apply.fallback import check_fallback, was_foreseen
 from valkeyctl.operations.apply.pause import complete_pause
 from valkeyctl.operations.apply.publication import ActiveSpec, await_aofs, has_finished, report_failure
@@ -96,7 +97,10 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     api = kube_client(desired.ref, retry_s=API_RETRY_S)
     # Wait before taking the Lease, so that the agents keep repairing the instance meanwhile.
     topology = await_external_addresses(topology, api, engine, deadline)
-    with _lock_instance(desired, api, engine, deadline, formed=formed) as context:
+    with (
+        _lock_instance(desired, api, engine, deadline, formed=formed) as context,
+        using_consent(desired, context.previous, api),
+    ):
         status_before = context.previous  # The stages overwrite that attribute.
         _delete_stray_endpoints(desired, context)
         if desired.paused:

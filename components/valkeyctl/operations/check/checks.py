@@ -21,19 +21,17 @@ from valkeyctl.kube.labels import CLUSTER, WorkloadKind, desired_state_name, sen
 from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.orphans import Orphan, find_orphans
 from valkeyctl.kube.pods.workloads import shard_of
-from valkeyctl.kube.records.status import InstanceStatus, parse_status
 from valkeyctl.kube.secrets import (
     read_user_secret,
 )
 from valkeyctl.operations.check.immutable import refuse_fewer_shards, refuse_unsafe
 from valkeyctl.operations.check.persistence.storage import refuse_without_last_primaries
-from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.change import Change, PreflightInputs, last_status, retained_status
 from valkeyctl.operations.inputs.instance import PendingObject
 from valkeyctl.operations.observe.live_instance import find_instance
 from valkeyctl.operations.observe.release import check_release
 from valkeyctl.operations.plan.rollout import nodes_blocking_downgrade
 from valkeyctl.operations.steps.auth.user_check import newline_warnings
-from valkeyctl.operations.steps.teardown import read_retained_state
 from valkeyctl.operations.topology.source.reports import current_source
 from valkeyctl.operations.topology.source.rules import not_new_error
 
@@ -106,25 +104,14 @@ def warn_of_adoption(change: Change) -> None:
 
 
 def refuse_unsafe_changes(change: Change) -> None:
-    """Reject changes that lose data without `allow_data_loss`."""
+    """Reject changes that lose data without consent."""
     new = change.new
     status = change.new.read_status()
     refuse_unsafe(change, status, runs=bool(change.running))
-    last = status or _retained_status(new)
+    last = status or retained_status(new)
     refuse_without_last_primaries(new, last.primaries)
     if new.cluster is not None and change.is_new and status is None:
         refuse_fewer_shards(new.shards, last.layout)
-
-
-def last_status(new: PreflightInputs) -> InstanceStatus:
-    """Return the status, or else the part of it on the retained PVCs. Raises KubeError."""
-    return new.read_status() or _retained_status(new)
-
-
-def _retained_status(new: PreflightInputs) -> InstanceStatus:
-    """Return the part of the status that the retained PVCs of a destroyed instance have."""
-    retained = read_retained_state(new.api, new.namespace, [claim.name for claim in new.claims])
-    return parse_status({"metadata": {}, "data": retained})
 
 
 def check_kubernetes_version(api: Api) -> None:

@@ -9,6 +9,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.status import (
     InstanceStatus,
 )
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.steps.backup.commands import Backups, describe_contents
@@ -34,7 +35,7 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
             reveal that.
 
     Raises:
-        ChangeRefusedError: Earlier data would be abandoned, and `allowDataLoss` is not set.
+        ChangeRefusedError: Earlier data would be abandoned, and that has no consent.
         JobError, BackupNotConfiguredError, KubeError: The backups cannot be listed.
     """
     spec = desired.bootstrap
@@ -53,9 +54,10 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
     if not is_loss:
         return
     cause = _describe_backups(backups, location)
+    consent = desired.consent_to(Loss.IGNORED_BACKUPS, f"{outcome} instead of {max(backups, default='')}")
     # A new `bootstrap` shows that the user has chosen the contents. One that was in the spec before the loss does not,
     # because the instance may have taken newer backups since.
-    if desired.allow_data_loss or (spec is not None and spec.origin != desired.previous_bootstrap.requested):
+    if consent.is_given or (spec is not None and spec.origin != desired.previous_bootstrap.requested):
         engine.warn(f"{desired.instance} existed before, and will {outcome}: {cause}")
         return
     restore = "`bootstrap: {backup: {name: <backup>}}`" if backups else "`bootstrap` to a copy of the data"
@@ -63,8 +65,8 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
         f"the instance existed before, and would {outcome}",
         where=desired.instance,
         cause=cause,
-        remedy=f"To restore it, set {restore} and run `pulumi up`. To let it {outcome}, set `allowDataLoss: true` for "
-        "one run. See docs/how-to/restore.md#recover-a-lost-namespace.",
+        remedy=f"To restore it, set {restore} and run `pulumi up`. To let it {outcome}, set {consent.line}. "
+        "See docs/how-to/restore.md#recover-a-lost-namespace.",
     )
 
 

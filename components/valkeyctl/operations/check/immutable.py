@@ -17,12 +17,13 @@ from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.size import differs_only_in_size
 from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of
 from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_architecture
+from valkeyctl.kube.records.retained import RETAINED_STATE_ANNOTATION
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.check.temporary_replicas import foreseen_plan
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.consent import Consent, Loss
 from valkeyctl.operations.inputs.props import Props, is_unknown, parse_cluster_inputs
 from valkeyctl.operations.inputs.session import api_server_of, read_published_state
-from valkeyctl.operations.steps.teardown import RETAINED_STATE_ANNOTATION
 
 _RECREATED_EMPTY = "Pulumi would delete the instance with its data and create an empty one"
 _CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and pause the instance in a later `pulumi up`."
@@ -79,12 +80,13 @@ def refuse_unsafe(change: Change, live: InstanceStatus | None, *, runs: bool = T
     # that was never Ready is exempt too; its rollout still needs `allowDataLoss` to discard a copy.
     involves_pause = was_paused or new.paused
     was_ready = live is None or live.formed
+    consent = new.consent_after(live.consent.used if live else 0, Loss.LOST_DATA)
     if runs and was_ready and not involves_pause:
-        _refuse_lost_copies(change)
+        _refuse_lost_copies(change, consent)
     if before is not None and involves_pause:
         _refuse_resize_around_pause(before, new, live)
     if was_paused:
-        _refuse_discarding_aof(change)
+        _refuse_discarding_aof(change, consent)
     elif new.paused:
         _refuse_enabling_aof(old, new)
 
@@ -169,8 +171,8 @@ def _monitored_addresses(inputs: PreflightInputs) -> Mapping[str, tuple[object, 
     }
 
 
-def _refuse_lost_copies(change: Change) -> None:
-    """Refuse to replace Pods that hold the only copy of their data in memory, unless `allowDataLoss` is set."""
+def _refuse_lost_copies(change: Change, consent: Consent) -> None:
+    """Refuse to replace Pods that hold the only copy of their data in memory, unless that has consent."""
     old = change.old
     new = change.new
     before = old.workload_revision
@@ -179,7 +181,7 @@ def _refuse_lost_copies(change: Change) -> None:
     persisted = new.persistent and old.persistent
     has_replica = new.replicas or new.may_add_replica
     replaces_pods = bool(before) and before != after
-    if not replaces_pods or persisted or has_replica or new.allow_data_loss:
+    if not replaces_pods or persisted or has_replica or consent.is_given:
         return
     # If the resize fails later, the rollout refuses to replace such a Pod.
     if differs_only_in_size(before, after) and not any(pod.server_running for pod in foreseen_plan(change).replaced):
@@ -189,7 +191,7 @@ def _refuse_lost_copies(change: Change) -> None:
         where="replicas",
         cause="without replicas or persistence, each Pod holds the only copy of its data. A temporary replica is not "
         "added with `allowDowntime`, `workloadType: Deployment` or a Service for each member",
-        remedy="Set `replicas: 1` or `allowDataLoss: true` for this `pulumi up`.",
+        remedy=f"Set `replicas: 1` for this `pulumi up`. To start empty instead, set {consent.line}.",
     )
 
 
@@ -251,19 +253,21 @@ def _refuse_enabling_aof(old: PreflightInputs, new: PreflightInputs) -> None:
         )
 
 
-def _refuse_discarding_aof(change: Change) -> None:
+def _refuse_discarding_aof(change: Change, consent: Consent) -> None:
     """Refuse to disable persistence while paused: the data is only in the AOFs, and the servers would start empty."""
     is_ephemeral = not change.new.persistent and "persistent" not in change.new.unknown
     discards = change.old.live_settings.get("appendonly") == "yes" and is_ephemeral
-    if discards and change.new.allow_data_loss:
+    if not discards:
+        return
+    if consent.is_given:
         change.engine.log_planned("accept DATA LOSS because `allowDataLoss` is set: every Pod resumes empty", warn=True)
-    elif discards:
+    else:
         raise ChangeRefusedError(
             "cannot disable both `appendonly` and `save` while the instance is paused",
             where="config.appendonly",
             cause="all data is in the AOFs, which the servers would not load when they resume",
             remedy="Revert the change and resume the instance, and then apply it in a later `pulumi up`. To start "
-            "empty, set `allowDataLoss: true`.",
+            f"empty, set {consent.line}.",
         )
 
 

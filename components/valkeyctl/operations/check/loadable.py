@@ -17,8 +17,8 @@ from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.kube.api.objects import terminating
 from valkeyctl.kube.pods.workloads import revision_of
 from valkeyctl.kube.records.load_requirements import LoadRequirements, databases_directive
-from valkeyctl.operations.check.checks import last_status
-from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.change import Change, PreflightInputs, last_status
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.session import dialer_of
 from valkeyctl.operations.observe.contents import ServerContents, read_contents, scan_module_types
 
@@ -151,13 +151,14 @@ def _require_every_shard(change: Change, reduction: Reduction, observed: Collect
     if not silent:
         return
     cause = f"no server of {join_names(silent)} responds with current data"
-    if not change.new.allow_data_loss:
+    consent = change.consent_to(Loss.UNCHECKED_DATABASES, str(reduction.after.databases))
+    if not consent.is_given:
         raise ChangeRefusedError(
             f"cannot {reduction} without checking that the higher databases are empty",
             where=reduction.where,
             cause=cause,
             remedy="Restore the previous value, and lower it once the instance is Ready. If those databases were "
-            "never used, you can set `allowDataLoss: true` instead.",
+            f"never used, you can set {consent.line} instead.",
         )
     if change.is_planning:
         line = f"accept DATA LOSS because `allowDataLoss` is set: {reduction}, although {cause}"

@@ -18,9 +18,11 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.ownership import ObjectRef, check_ownership, list_kinds
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
-from valkeyctl.kube.records.status import InstanceStatus, read_status
+from valkeyctl.kube.records.retained import read_retained_state
+from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_status
 from valkeyctl.kube.records.storage import storage_from
 from valkeyctl.kube.secrets import is_pod_running, running_servers
+from valkeyctl.operations.inputs.consent import Consent, Loss
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.instance import CheckInputs, PendingObject, PodTemplate, SentinelStart
 from valkeyctl.operations.inputs.props import (
@@ -55,6 +57,17 @@ class PreflightInputs(CheckInputs):
     def read_status(self) -> InstanceStatus | None:
         """Return the instance's status, or None if it has none. Raises KubeError."""
         return read_status(self.api, self.namespace, self.instance)
+
+
+def last_status(new: PreflightInputs) -> InstanceStatus:
+    """Return the status, or else the part of it on the retained PVCs. Raises KubeError."""
+    return new.read_status() or retained_status(new)
+
+
+def retained_status(new: PreflightInputs) -> InstanceStatus:
+    """Return the part of the status that the retained PVCs of a destroyed instance have. Raises KubeError."""
+    retained = read_retained_state(new.api, new.namespace, [claim.name for claim in new.claims])
+    return parse_status({"metadata": {}, "data": retained})
 
 
 def parse_preflight(props: Props) -> PreflightInputs:
@@ -132,6 +145,13 @@ class Change:
             return
         where = f"{error.where}: " if error.where else ""
         self.engine.warn(f"{where}{error.problem}. `pulumi up` fails unless the program creates it first.")
+
+    def consent_to(self, loss: Loss, subject: str = "") -> Consent:
+        """Return the consent to `loss`, like `AssignmentInputs.consent_to`.
+
+        The previous inputs do not show which codes are used up, because Pulumi saves them before the update has ended.
+        """
+        return self.new.consent_after(last_status(self.new).consent.used, loss, subject)
 
     @property
     def as_pause(self) -> PreflightInputs:

@@ -36,11 +36,14 @@ from valkeyctl.kube.records.desired_state import (
 )
 from valkeyctl.kube.records.serialization import decode, json_key
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
+from valkeyctl.operations.inputs.consent import Consent, Loss, find_consent
 
 Props = Mapping[str, Any]
 
 #: How long a write is retried while the API server does not respond.
 WRITE_RETRY_S = 10.0
+#: The input that the `check` of an assignment adds for `used_consent`. Its change alone causes no update.
+USED_CONSENT = "used_consent"
 
 
 #: The string that Pulumi's protocol sends for a value that is not known during a preview. A test compares it with the
@@ -237,8 +240,7 @@ class SharedInputs(CommonState, InstanceRef):
     Attributes:
         timeout_s: The seconds for which an update of the instance may make no progress (ADR 3). Pulumi's
             custom timeouts do not reach a dynamic provider.
-        allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
-            primary although a missing member may have newer data.
+        consent: The value of `allowDataLoss`. Read it through `consent_to`.
         users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
         workload_revision: Any string that changes when the Pod templates do.
         may_add_replica: Whether the only member of a shard gets a temporary replica before its Pod is replaced.
@@ -253,7 +255,7 @@ class SharedInputs(CommonState, InstanceRef):
     namespace: str = ""
     replicas: int = 0
     timeout_s: float = 600.0
-    allow_data_loss: bool = False
+    consent: str = ""
     users: tuple[UserSpec, ...] = ()
     workload_revision: str = ""
     may_add_replica: bool = False
@@ -268,6 +270,10 @@ class SharedInputs(CommonState, InstanceRef):
     def ref(self) -> InstanceRef:
         """The instance's location."""
         return instance_ref_of(vars(self))
+
+    def consent_after(self, used_serial: int, loss: Loss, subject: str = "") -> Consent:
+        """Return the consent to `loss` among the codes that are newer than `used_serial`. See `consent_to`."""
+        return find_consent(loss, (self.owner, self.namespace, self.instance, subject), self.consent, used_serial)
 
     @property
     def storage(self) -> Storage:
@@ -306,6 +312,7 @@ class AssignmentInputs(SharedInputs):
         backup_location: The URL of `backup.destination`, or "" without `backup`.
         min_ready_s: The seconds for which changed containers must run before a shard loses its last old Pod.
         bootstrap: The data with which to fill the instance once.
+        used_consent: The highest serial number of `allowDataLoss` that earlier updates have used up.
     """
 
     memory_limit: int | None = None
@@ -315,6 +322,14 @@ class AssignmentInputs(SharedInputs):
     min_ready_s: int = 0
     bootstrap: BootstrapSpec | None = None
     previous_bootstrap: PreviousBootstrap = field(default=PreviousBootstrap(), metadata=COMPUTED)
+    used_consent: int = field(default=0, metadata=COMPUTED)
+
+    def consent_to(self, loss: Loss, subject: str = "") -> Consent:
+        """Return whether the spec approves `loss`, and the line that would.
+
+        `subject` identifies the change, so that the line approves no other. It must stay the same in a resumed update.
+        """
+        return self.consent_after(self.used_consent, loss, subject)
 
     @property
     def announces_pod_names(self) -> bool:
@@ -449,7 +464,7 @@ def parse_group_inputs(props: Props, olds: Props | None = None) -> GroupInputs:
 def _parse_assignment[AssignmentT: AssignmentInputs](
     kind: type[AssignmentT], props: Props, olds: Props, **converted: Any
 ) -> AssignmentT:
-    decoded = decode_inputs(kind, {key: props.get(key) for key in (*input_keys(), "layout")}, **converted)
+    decoded = decode_inputs(kind, {key: props.get(key) for key in (*input_keys(), "layout", USED_CONSENT)}, **converted)
     namespace = decoded.namespace
     requested: Props = olds.get("bootstrap") or {}
     return replace(

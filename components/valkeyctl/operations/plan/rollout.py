@@ -334,7 +334,7 @@ def _replace_only_member(instance: ObservedInstance, server: ObservedServer, pod
         return Await(f"{member} is still writing its AOF") if server.rewriting_aof else Replace((member,))
     if instance.accepts_data_loss and not pod.volume_terminating:
         return Replace((member,), loses_data=True)
-    alternative = "" if pod.volume_terminating else ", or set `allowDataLoss: true` for this update"
+    alternative = "" if pod.volume_terminating else f". To start empty instead, set {instance.spec.consent_line}"
     return Refuse(
         f"cannot replace the Pod of {member} without losing data",
         f"{member} has the only copy of its data: there is no replica, and no volume that it keeps",

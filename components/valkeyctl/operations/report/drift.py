@@ -107,7 +107,8 @@ def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
     withdraws_bootstrap = not topology.desired.bootstrap and not topology.desired.paused
     if status and status.incomplete_bootstrap and withdraws_bootstrap:
         # Unlike the steps, these lines are also shown with a changed spec, which `allowDataLoss` is.
-        lines = (*observation.promotion.splitlines(), describe_withdrawal(status.incomplete_bootstrap))
+        withdrawal = describe_withdrawal(topology.desired, status.incomplete_bootstrap)
+        lines = (*observation.promotion.splitlines(), withdrawal)
         observation = replace(observation, promotion="\n".join(lines))
     if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))

@@ -11,6 +11,8 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.placement.tolerance import tolerance_warning
 from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import (
     AssignmentInputs,
@@ -40,7 +42,7 @@ from valkeyctl.operations.report.lines import (
     describe_misplaced_slots,
     describe_sentinel_changes,
 )
-from valkeyctl.operations.report.state import find_status, is_ready
+from valkeyctl.operations.report.state import is_ready
 from valkeyctl.operations.steps.bootstrap.preview import preview_bootstrap
 from valkeyctl.operations.steps.memory.stall import preview_stall
 from valkeyctl.operations.steps.pods.agents import AgentChecks, check_agents
@@ -52,14 +54,13 @@ from valkeyctl.operations.topology.source.preview import preview_source
 _BOOTSTRAP_KEYS = ("bootstrap", "paused")
 
 
-def warn_of_lost_data(olds: Props, news: Props, engine: Engine) -> None:
+def warn_of_lost_data(news: Props, status: InstanceStatus, engine: Engine) -> None:
     """Warn of lost data or a backup that shrank. This is part of `check`, which every run calls."""
-    status = find_status(news) if olds else None
-    if status and status.empty_restart_warning:
+    if status.empty_restart_warning:
         engine.warn(status.empty_restart_warning)
-    if status and status.lost_writes_warning:
+    if status.lost_writes_warning:
         engine.warn(status.lost_writes_warning)
-    if status and status.shrunk_from and parse_inputs(news).backup_location:
+    if status.shrunk_from and parse_inputs(news).backup_location:
         engine.warn(
             f"the last backup is flagged SHRUNK, so a restore of `latest` is refused. Backup {status.shrunk_from[-1]} "
             "has the data before the drop. To restore or release it, see docs/how-to/back-up.md#when-a-backup-shrinks."
@@ -146,7 +147,8 @@ def log_steps(change: SpecChange, observed: DriftObservation, engine: Engine) ->
     new = change.new
     if observed.problem:
         engine.progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
-    if loss := observed.describe_data_loss(allowed=new.allow_data_loss, has_backups=bool(new.backup_location)):
+    is_allowed = new.consent_to(Loss.LOST_DATA).is_given
+    if loss := observed.describe_data_loss(allowed=is_allowed, has_backups=bool(new.backup_location)):
         engine.log_planned(loss, warn=True)
     for line in observed.promotion.splitlines():
         engine.log_planned(line, warn=True)

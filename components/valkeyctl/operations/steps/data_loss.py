@@ -10,6 +10,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.records.data_loss import ShardContents
 from valkeyctl.kube.records.status import InstanceStatus, read_status, write_contents
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.inputs.session import AnySession
@@ -73,7 +74,7 @@ def forget_removed_shards(session: AnySession) -> None:
 def report_new_losses(before: InstanceStatus | None, desired: AssignmentInputs, api: Api, engine: Engine) -> None:
     """Warn of the losses since the status `before`. Read-only. Call it last, so that a failure leaves nothing undone.
 
-    Raises UpdateFailedError if a shard came back empty, and `allowDataLoss` is not set.
+    Raises UpdateFailedError if a shard came back empty, and that has no consent.
     """
     before = before or InstanceStatus("")
     after = read_status(api, desired.namespace, desired.instance) or before
@@ -83,7 +84,7 @@ def report_new_losses(before: InstanceStatus | None, desired: AssignmentInputs, 
         return
     # The usual warning has ended if a backup has run since.
     warning = after.empty_restart_warning or f"DATA LOSS: a primary restarted empty at {after.empty_restart.time}."
-    if not desired.allow_data_loss:
+    if not desired.consent_to(Loss.LOST_DATA).is_given:
         raise UpdateFailedError(
             "a shard lost its data during the update",
             where=desired.instance,

@@ -1,7 +1,7 @@
 """Deletion of an instance: the mark in its status, the wait for its Pods, its Sentinels, and its retained state."""
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -18,9 +18,9 @@ from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import DesiredEndpoints, read_endpoints, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, status_name
 from valkeyctl.kube.leases.primary import read_primary_lease
-from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
+from valkeyctl.kube.records.retained import RETAINED_STATE_ANNOTATION, existing_claims
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     keep_bootstrap_progress,
@@ -214,12 +214,12 @@ def _remove_from_sentinels(
     return [CompletedStep(f"{removed}: stop monitoring {config.name} (SENTINEL REMOVE)")] if removed else []
 
 
-RETAINED_STATE_ANNOTATION = "valkeyctl/retained-state"
 #: The keys of the status ConfigMap that a recreated instance needs.
 _RETAINED_STATUS_KEYS = (
     "formed",
     "empty",
     "handedOver",
+    "consent",
     "layout",
     "primaries",
     "bootstrap",
@@ -256,7 +256,7 @@ def save_retained_state(api: Api, namespace: str, instance: str, owner: str, cla
     if formed and (primary := last_primary(api, namespace, instance)):
         retained["primaries"] = json.dumps({"s0": primary})
     brief = {key: value for key, value in retained.items() if key not in _PER_SHARD_KEYS}
-    for index, (name, claim_annotations) in enumerate(_existing_claims(api, namespace, claims)):
+    for index, (name, claim_annotations) in enumerate(existing_claims(api, namespace, claims)):
         state = retained if index < MAX_FULL_COPIES else brief
         saved = {RETAINED_STATE_ANNOTATION: json.dumps(state, sort_keys=True)} if formed else {}
         recreated = not {OWNER_ANNOTATION, RECLAIM_ANNOTATION} & set(claim_annotations)
@@ -265,14 +265,6 @@ def save_retained_state(api: Api, namespace: str, instance: str, owner: str, cla
             with suppress(ApiNotFoundError):
                 path = path_of("v1", "persistentvolumeclaims", namespace, name)
                 api.merge(path, {"metadata": {"annotations": patch}})
-
-
-def read_retained_state(api: Api, namespace: str, claims: Sequence[str]) -> Mapping[str, str]:
-    """Return the status data saved on the first annotated PVC, or an empty map. Raises KubeError."""
-    for _, claim_annotations in _existing_claims(api, namespace, claims):
-        with suppress(KeyError, ValueError):
-            return {key: str(value) for key, value in json.loads(claim_annotations[RETAINED_STATE_ANNOTATION]).items()}
-    return {}
 
 
 def clear_endpoints(api: Api, ref: InstanceRef, status: InstanceStatus) -> InstanceStatus:
@@ -302,10 +294,3 @@ def last_primary(api: Api, namespace: str, instance: str) -> str:
     with suppress(ApiNotFoundError):
         return read_endpoints(api, namespace, instance).last_primary
     return ""
-
-
-def _existing_claims(api: Api, namespace: str, claims: Sequence[str]) -> Iterator[tuple[str, Mapping[str, str]]]:
-    """Return (name, annotations) for each of the PVCs that exists, in the given order."""
-    wanted = [ObjectRef("v1", "PersistentVolumeClaim", name) for name in claims]
-    existing = find_objects(api, namespace, wanted)
-    return ((claim.name, existing[claim]["metadata"].get("annotations") or {}) for claim in wanted if claim in existing)

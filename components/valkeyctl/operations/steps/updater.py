@@ -104,7 +104,7 @@ class DriftObservation:
     tolerance: tuple[Condition, ...] = ()
 
     def describe_data_loss(self, *, allowed: bool, has_backups: bool = False) -> str:
-        """Return the preview line about lost data, or "" if none is lost. `allowed` is the value of `allowDataLoss`."""
+        """Return the preview line about lost data, or "" if none is lost. `allowed` is whether it has consent."""
         if self.data_loss is None:
             return ""
         if allowed:
@@ -130,7 +130,7 @@ class DriftObservation:
 def data_loss_blocker(plan: Callable[[bool], Plan[Any]]) -> Blocked | None:
     """Return the blocker that `allowDataLoss` would lift, or None. See `DriftObservation.data_loss`.
 
-    `plan` returns the plan for a given value of `allowDataLoss`.
+    `plan` returns the plan with or without consent.
     """
     if_refused, if_allowed = (_blocker(plan(allowed)) for allowed in (False, True))
     return None if if_refused == if_allowed else if_refused

@@ -44,6 +44,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.props import ClusterInputs, Props, endpoint_outputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
@@ -104,6 +105,7 @@ class ClusterTopology(Topology):
     def connect(self, api: Api, *, formed: bool, watched: MemberDiscovery | None = None) -> ClusterSession:
         """Open a session whose spec includes the shards that are being removed. Raises a KubeError."""
         desired = self.desired
+        consent = desired.consent_to(Loss.LOST_DATA)
         return open_session(
             desired,
             api,
@@ -111,7 +113,8 @@ class ClusterTopology(Topology):
             lambda discovery: replace(
                 desired.spec,
                 formed=formed,
-                accept_data_loss=desired.allow_data_loss,
+                accept_data_loss=consent.is_given,
+                consent_line=consent.line,
                 primaries=desired.cluster.primary_ordinals,
                 leaving=discovery.members_from_shard(desired.shards),
                 migration=desired.migration,

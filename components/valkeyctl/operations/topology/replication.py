@@ -41,6 +41,7 @@ from valkeyctl.kube.replication import (
     observe_replication_group,
 )
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.props import GroupInputs, Props, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.inputs.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
@@ -196,8 +197,9 @@ def connect_group(
     The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
     """
     spec = replication_spec(desired, desired.instance, status, formed=formed)
-    # The agents do not get this field: they never accept data loss.
-    spec = replace(spec, accept_data_loss=desired.allow_data_loss)
+    # The agents do not get these fields: they never accept data loss.
+    consent = desired.consent_to(Loss.LOST_DATA)
+    spec = replace(spec, accept_data_loss=consent.is_given, consent_line=consent.line)
 
     def with_leaving(discovery: MemberDiscovery) -> ReplicationSpec:
         leaving = (

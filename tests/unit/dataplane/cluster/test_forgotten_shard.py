@@ -31,7 +31,7 @@ def test_reassigning_lost_slots_requires_consent(shard: int) -> None:
     result = finish(world)
     assert isinstance(result, Blocked)
     assert f"slots {THREE.layout[shard]} have no owner, and shard {shard} restarted without data" in result.reason
-    assert "`allowDataLoss: true`" in result.remedy
+    assert "`allowDataLoss`" in result.remedy
     assert replaced.linked, "the other shards are repaired meanwhile"
     world.spec = replace(world.spec, accept_data_loss=True)
     assert finish(world) == Done()

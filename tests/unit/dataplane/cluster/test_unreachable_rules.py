@@ -32,7 +32,7 @@ def test_absent_member_is_awaited_before_slots_are_assigned(formed_before: bool)
     assert not actions_of(AssignSlots, spec, at_first)
     assert (AssignSlots(S00, SPEC.layout[0]) in views.actions(spec, later)) is not formed_before
     assert AssignSlots(S00, SPEC.layout[0], lost=formed_before) in views.actions(consenting, later)
-    assert ("set `allowDataLoss: true`" in repr(plan(spec, later))) is formed_before
+    assert ("allowDataLoss" in repr(plan(spec, later))) is formed_before
     assert "allowDataLoss" not in repr(plan(spec, at_first))
 
 

@@ -5,11 +5,13 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.consent import printed_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, FakeJobs, cron_job
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.operations.check.first_contents import check_first_contents
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec, PreviousBootstrap
 
@@ -19,6 +21,8 @@ LISTING = {"backups": [BACKUP], "unreadable": []}
 CACHE = AssignmentInputs(namespace=NAMESPACE, instance=INSTANCE, owner="new", replicas=1, persistent=False)
 BACKED_UP = replace(CACHE, backup_location="s3://bucket/own")
 SEED = BootstrapSpec(origin="the latest backup in s3://bucket/other", backup="latest")
+_LINE = BACKED_UP.consent_to(Loss.IGNORED_BACKUPS, f"start empty instead of {NAME}").line
+CONSENTING = replace(BACKED_UP, consent=printed_code(_LINE))
 
 
 @pytest.fixture(autouse=True)
@@ -42,7 +46,7 @@ def test_earlier_data_needs_a_decision(api: Api, desired: AssignmentInputs, fact
         check_first_contents(desired, api, Mock(Engine), is_lost=is_lost)
 
 
-@pytest.mark.parametrize("desired", [replace(BACKED_UP, allow_data_loss=True), replace(BACKED_UP, bootstrap=SEED)])
+@pytest.mark.parametrize("desired", [CONSENTING, replace(BACKED_UP, bootstrap=SEED)])
 def test_backups_are_still_named_after_a_decision(api: Api, desired: AssignmentInputs) -> None:
     engine = Mock(Engine)
     check_first_contents(desired, api, engine, is_lost=True)

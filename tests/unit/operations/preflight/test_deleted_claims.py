@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.consent import new_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.ownership import owned
 from tests.unit.kube.pod_builders import PODS, SETS, pod, store, terminating, workload
@@ -89,7 +90,7 @@ def test_change_that_cannot_move_the_data_first_is_refused(
     fake: FakeApi, pods: int, spec: dict[str, Any], problem: str
 ) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=pods))
-    inputs = inputs_with(fake, allow_data_loss=True, **spec)
+    inputs = inputs_with(fake, consent=new_code(), **spec)
     refuse_unless_movable(change(inputs, inputs))
     delete(fake, CLAIM)
     with pytest.raises(ChangeRefusedError, match=problem):

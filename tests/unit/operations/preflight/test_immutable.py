@@ -1,16 +1,18 @@
 """Tests of the planned slot layout and of the changes that `check` refuses before any write."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 from pulumi.runtime import rpc
 
+from tests.support.consent import printed_code
 from tests.unit.operations.changes import change
 from valkeyctl.dataplane.errors import ChangeRefusedError, InvalidSlotsError
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.records.status import ConsentRecord, InstanceStatus
 from valkeyctl.operations.check.immutable import planned_inputs, refuse_move, refuse_unsafe
 from valkeyctl.operations.inputs.props import owners
 
@@ -49,17 +51,18 @@ def test_replacing_only_in_memory_copy_requires_consent() -> None:
         refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b"}), None)
     # No Pods run, e.g. because the namespace was deleted, so there is no data to lose.
     refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b"}), None, runs=False)
-    assert "allowDataLoss: true" in str(raised.value)
+    consenting = {**no_replicas, "workload_revision": "b", "consent": printed_code(raised.value)}
+    refuse_unsafe(change(no_replicas, consenting), FORMED)
+    with pytest.raises(ChangeRefusedError, match="lose-data-2-"):
+        refuse_unsafe(change(no_replicas, consenting), replace(FORMED, consent=ConsentRecord(1, 1)))
     with pytest.raises(ChangeRefusedError):
         refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b"}), FORMED)
     # Fixing a failed first `pulumi up`, e.g. a wrong image, needs no consent.
     refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b"}), InstanceStatus("Failed"))
 
 
-@pytest.mark.parametrize(
-    "more", [{"replicas": 1.0}, {"may_add_replica": True}, {"persistent": True}, {"allow_data_loss": True}]
-)
-def test_rollout_is_allowed_with_replica_persistence_or_consent(more: dict[str, Any]) -> None:
+@pytest.mark.parametrize("more", [{"replicas": 1.0}, {"may_add_replica": True}, {"persistent": True}])
+def test_rollout_is_allowed_with_replica_or_persistence(more: dict[str, Any]) -> None:
     no_replicas = inputs(replicas=0.0, workload_revision="a")
     no_replicas["persistent"] = more.get("persistent", False)
     refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b", **more}), None)
@@ -173,9 +176,11 @@ def test_disabling_aof_of_paused_instance_requires_consent(*, after: bool) -> No
     """With AOF and RDB both disabled, a server ignores its existing AOF and starts empty."""
     aof, no_persistence = {"settings": {"appendonly": "yes"}}, {"settings": {"appendonly": "no"}, "persistent": False}
     olds, news = cluster_inputs(paused=True, persistent=True, **aof), cluster_inputs(paused=after, **no_persistence)
-    with pytest.raises(ChangeRefusedError, match="all data is in the AOFs"):
+    with pytest.raises(ChangeRefusedError, match="all data is in the AOFs") as raised:
         refuse_unsafe(change(olds, news), live_status(paused=True))
-    refuse_unsafe(change(olds, {**news, "allow_data_loss": True}, engine := Mock()), live_status(paused=True))
+    refuse_unsafe(
+        change(olds, {**news, "consent": printed_code(raised.value)}, engine := Mock()), live_status(paused=True)
+    )
     assert "DATA LOSS" in engine.log_planned.call_args.args[0]
     # An RDB file is always loaded, and running servers have all data in memory.
     refuse_unsafe(change({**olds, **no_persistence, "persistent": True}, news), live_status(paused=True))

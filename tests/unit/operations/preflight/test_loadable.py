@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.consent import new_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.ownership import owned
 from tests.unit.providers.instance import NAMESPACE, OWNER, STATUS, props
@@ -14,6 +15,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.labels import RECLAIM_ANNOTATION
 from valkeyctl.kube.records.load_requirements import LoadRequirements
 from valkeyctl.operations.check.loadable import Reduction
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.steps.teardown import save_retained_state
 
 CLAIM = "data-sessions-s0-0"
@@ -48,7 +50,9 @@ def olds(fake: FakeApi, request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 def test_data_on_volumes_keeps_its_databases_modules_and_version(fake: FakeApi, olds: dict[str, Any]) -> None:
-    assert "cannot lower `databases` from 32 to 16" in refusals(olds, inputs(fake, 16, allow_data_loss=True))
+    assert "cannot lower `databases` from 32 to 16" in refusals(
+        olds, inputs(fake, 16, consent=new_code(Loss.UNCHECKED_DATABASES, "16"))
+    )
     assert f"cannot remove module {JSON}" in refusals(olds, inputs(fake, modules=None))
     assert "9.1.2 to 8.1.4" in refusals(olds, inputs(fake, version="8.1.4"))
     assert refusals(olds, inputs(fake)) == ""

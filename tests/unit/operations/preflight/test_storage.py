@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.consent import new_code, printed_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.ownership import owned
 from tests.unit.operations.changes import change
@@ -220,8 +221,8 @@ def test_revert_of_a_shrink_marks_only_the_pvc_that_was_replaced(fake: FakeApi) 
 def test_removal_needs_consent_unless_it_reverts_an_unfinished_addition(fake: FakeApi) -> None:
     create_volumes(fake, [1, 1])
     create_pods(fake)
-    assert "allowDataLoss" in check_failures(storage_inputs(fake, 1), without_storage(fake))
-    assert check_failures(storage_inputs(fake, 1), without_storage(fake, allow_data_loss=True)) == ""
+    code = printed_code(check_failures(storage_inputs(fake, 1), without_storage(fake)))
+    assert check_failures(storage_inputs(fake, 1), without_storage(fake, consent=code)) == ""
     create_pods(fake, with_claims=(True, False))
     assert check_failures(storage_inputs(fake, 1), without_storage(fake)) == ""
 
@@ -245,7 +246,7 @@ def test_pvc_that_a_removal_has_left_is_not_reused(fake: FakeApi) -> None:
     [
         ({"paused": True}, "separate runs"),
         ({"replicas": 0}, "would lose all data"),
-        ({"replicas": 0, "allow_downtime": True, "allow_data_loss": True}, "Remove `allowDowntime`"),
+        ({"replicas": 0, "allow_downtime": True, "consent": new_code()}, "Remove `allowDowntime`"),
         (
             {"storage": {"size": "1Gi", "storageClassName": "fast", "retain": True}},
             "Grant `patch` on `persistentvolumes`",

@@ -2,7 +2,7 @@
 
 from collections.abc import Container, Sequence, Set
 
-from valkeyctl.dataplane.cluster.shards import ALLOW_DATA_LOSS_HINT, Shard, recovery_hint
+from valkeyctl.dataplane.cluster.shards import Shard, recovery_hint
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
 from valkeyctl.dataplane.cluster.steps import Action, AssignSlots, DropSlots, ResetNode, SetEpoch
@@ -68,7 +68,7 @@ def assign_slots(
             late = state.spec.formed and all(
                 state.missing_for(member, MISSING_MEMBER_TIMEOUT_S) for member in state.must_wait_for
             )
-            hint = "; to continue without it, set `allowDataLoss: true`" if late else ""
+            hint = f"; to continue without it, set {state.spec.consent_line}" if late else ""
             builder.wait(shard.primary.member, f"{names} responds: it may own slots {slots}{hint}")
             continue
         primary = shard.primary
@@ -102,7 +102,7 @@ def _block_on_empty_volumes(state: ClusterState, builder: PlanBuilder[Action]) -
         return
     builder.block(
         "the instance was Ready before, but all its volumes are empty: its data is gone",
-        "Restore the volumes, or set `allowDataLoss: true` for the instance to recreate it empty.",
+        f"Restore the volumes. To recreate the instance empty instead, set {state.spec.consent_line}.",
     )
 
 
@@ -111,7 +111,7 @@ def _block_on_emptied_shards(state: ClusterState, builder: PlanBuilder[Action]) 
     names = " and ".join(f"shard {index}" for index in state.emptied)
     builder.block(
         f"slots {state.forgotten} have no owner, and {names} restarted without data: their keys are gone",
-        f"{recovery_hint(state)} {ALLOW_DATA_LOSS_HINT}",
+        recovery_hint(state),
     )
 
 

@@ -6,9 +6,8 @@ from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member, join_names
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.records.status import write_load_requirements
-from valkeyctl.operations.check.checks import last_status
 from valkeyctl.operations.check.loadable import find_reduction, refuse_unloadable_data, requirements_of
-from valkeyctl.operations.inputs.change import Change
+from valkeyctl.operations.inputs.change import Change, last_status
 from valkeyctl.operations.inputs.session import dialer_of
 from valkeyctl.operations.observe.servers import read_servers
 from valkeyctl.operations.steps.aof_rewrite import AofRewriter

@@ -12,6 +12,7 @@ from valkeyctl.kube.ownership import (
 from valkeyctl.kube.pods.workloads import shard_of
 from valkeyctl.kube.records.desired_state import ensure_desired_state
 from valkeyctl.kube.records.lockout import write_lockout
+from valkeyctl.kube.records.retained import read_retained_state
 from valkeyctl.kube.records.status import ORIGINAL_STATUS, ensure_status, read_status
 from valkeyctl.operations.check.immutable import workloads_of_other_kind
 from valkeyctl.operations.check.lost import existing_workloads, has_no_data
@@ -19,7 +20,6 @@ from valkeyctl.operations.check.persistence.deleted_claims import deleted_claim_
 from valkeyctl.operations.check.persistence.volumes import plan_volumes
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.steps.pods.deleted_claims import retain_volumes
-from valkeyctl.operations.steps.teardown import read_retained_state
 
 
 def wait_for_terminating(change: Change) -> None:

@@ -27,7 +27,7 @@ from valkeyctl.kube.records.storage import Storage, has_claim
 from valkeyctl.operations.check.persistence.deleted_claims import deleted_claim_names, deleted_claims
 from valkeyctl.operations.check.persistence.storage import resizes_in_place, volume_sets
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
-from valkeyctl.operations.inputs.engine import Engine
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.observe.live_instance import find_instance
 from valkeyctl.operations.observe.servers import read_servers
 
@@ -180,7 +180,7 @@ def refuse_unsafe_plans(change: Change) -> None:
         )
     for plan in plans:
         if plan.holds_data:
-            _check_data_loss(plan, new, change.engine)
+            _check_data_loss(plan, change)
             _refuse_small_volumes(plan, new)
         _refuse_unless_retainable(plan, new)
 
@@ -228,13 +228,14 @@ def warn_of_unused_claims(change: Change) -> None:
         )
 
 
-def _check_data_loss(plan: VolumePlan, new: PreflightInputs, engine: Engine) -> None:
+def _check_data_loss(plan: VolumePlan, change: Change) -> None:
     """Refuse to give up volumes without consent, and preview the loss if the members cannot pass their data on."""
+    new = change.new
     # Reverting an unfinished addition needs no consent, because the instance has not been persistent yet.
     removes = not plan.after.size and all(plan.pods.values()) and not all(claim.pending for claim in plan.claims)
     discards = removes or any(not claim.pending for claim in plan.replaced)
     if discards and not (new.replicas or new.may_add_replica):
-        # The consent to remove `persistence` must not combine with a forgotten `allowDowntime` to lose the data.
+        # A forgotten `allowDowntime` is no reason to lose the data, so this offers no consent.
         if new.allow_downtime:
             raise ChangeRefusedError(
                 "changing the volumes would lose all data",
@@ -242,20 +243,23 @@ def _check_data_loss(plan: VolumePlan, new: PreflightInputs, engine: Engine) -> 
                 cause="each Pod holds the only copy of its data, and `allowDowntime` turns off the temporary replica",
                 remedy="Remove `allowDowntime`.",
             )
-        if not new.allow_data_loss:
+        consent = change.consent_to(Loss.LOST_DATA)
+        if not consent.is_given:
             raise ChangeRefusedError(
                 "changing the volumes would lose all data",
                 where=plan.where,
                 cause="each Pod holds the only copy of its data, and this spec allows no temporary replica",
-                remedy="Set `replicas: 1` for this `pulumi up`.",
+                remedy=f"Set `replicas: 1` for this `pulumi up`. To start empty instead, set {consent.line}.",
             )
-        engine.log_planned("accept DATA LOSS because `allowDataLoss` is set: every Pod restarts empty", warn=True)
-    elif removes and not new.allow_data_loss:
+        change.engine.log_planned(
+            "accept DATA LOSS because `allowDataLoss` is set: every Pod restarts empty", warn=True
+        )
+    elif removes and not (consent := change.consent_to(Loss.REMOVED_VOLUMES)).is_given:
         raise ChangeRefusedError(
             "cannot remove `persistence` without consent",
             where=plan.where,
             cause="the data would then exist only in memory, and be lost whenever all members of a shard stop together",
-            remedy="Set `allowDataLoss: true` for this `pulumi up`. The data stays in the running servers.",
+            remedy=f"Set {consent.line}. The data stays in the running servers.",
         )
 
 

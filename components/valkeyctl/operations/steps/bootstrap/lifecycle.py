@@ -258,7 +258,7 @@ class BootstrapPhase:
         if record.state is not BootstrapState.STARTED:
             return ""
         self._write(record)  # No Job can withdraw this.
-        return recovery_options(record)
+        return recovery_options(self.desired, record)
 
     def _stop_jobs(self) -> None:
         for name in (self._job, self._backup_job):

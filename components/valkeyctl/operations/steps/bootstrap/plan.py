@@ -12,6 +12,7 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.lockout import LockoutState
 from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.operations.inputs.consent import Consent, Loss
 from valkeyctl.operations.inputs.props import AssignmentInputs
 
 
@@ -55,13 +56,13 @@ def _continued(unfinished: BootstrapRecord, request: BootstrapRecord) -> Bootstr
 
 
 def _withdrawn(unfinished: BootstrapRecord, desired: AssignmentInputs) -> BootstrapRecord | None:
-    # A config that was reverted to an earlier request has that request's `allowDataLoss`, which is no consent to this.
-    if not unfinished.is_preparing and (desired.bootstrap is not None or not desired.allow_data_loss):
+    has_consent = desired.bootstrap is None and _consent_to_withdrawal(desired, unfinished).is_given
+    if not unfinished.is_preparing and not has_consent:
         raise ChangeRefusedError(
             "the spec no longer requests the restore that is in progress",
             where=desired.instance,
             cause=f"the instance has a partial copy of {unfinished.origin}",
-            remedy=recovery_options(unfinished),
+            remedy=recovery_options(desired, unfinished),
         )
     return canceled(unfinished)
 
@@ -86,29 +87,38 @@ def discards_data(desired: AssignmentInputs, record: BootstrapRecord, lockout: L
 
 def require_consent(desired: AssignmentInputs, record: BootstrapRecord | None, lockout: LockoutState) -> None:
     """Raise ChangeRefusedError if the planned `record` discards data, and the spec does not allow that."""
-    if record is not None and discards_data(desired, record, lockout) and not desired.allow_data_loss:
+    if record is None or not discards_data(desired, record, lockout):
+        return
+    consent = desired.consent_to(Loss.RESTORE, f"{record.origin} {record.token}")
+    if not consent.is_given:
         raise ChangeRefusedError(
             "a restore in place needs consent"
             if record.is_preparing
             else "resuming the restore needs consent, because clients may have had access since it began",
             where=desired.instance,
             cause=f"it replaces all keys and functions with {record.origin}",
-            remedy="Set `allowDataLoss: true` for this `pulumi up`, or remove `bootstrap`.",
+            remedy=f"Set {consent.line}, or remove `bootstrap`.",
         )
 
 
-def describe_withdrawal(record: BootstrapRecord) -> str:
+def _consent_to_withdrawal(desired: AssignmentInputs, record: BootstrapRecord) -> Consent:
+    return desired.consent_to(Loss.PARTIAL_RESTORE, record.token)
+
+
+def describe_withdrawal(desired: AssignmentInputs, record: BootstrapRecord) -> str:
     """Return the preview line for an active bootstrap whose key was removed."""
     if record.state is BootstrapState.STARTED:
-        return f"cancel the bootstrap and serve a partial copy of {record.origin}, which needs `allowDataLoss`"
+        line = _consent_to_withdrawal(desired, record).line
+        return f"cancel the bootstrap and serve a partial copy of {record.origin}, which needs {line}"
     return "cancel the bootstrap, which has changed no data" if record.is_preparing else "admit clients"
 
 
-def recovery_options(record: BootstrapRecord) -> str:
+def recovery_options(desired: AssignmentInputs, record: BootstrapRecord) -> str:
     """Return the remedy for an instance with a partial dataset."""
     token = f" and the token `{record.token}`" if record.token else ""
     previous = f" Backup {record.safety_backup} has the previous data." if record.safety_backup else ""
+    line = _consent_to_withdrawal(desired, record).line
     return (
         f"Clients stay locked out. To finish, run `pulumi up` with this or another origin in `bootstrap`{token}."
-        f"{previous} To serve the partial data instead, remove `bootstrap` and set `allowDataLoss: true`."
+        f"{previous} To serve the partial data instead, remove `bootstrap` and set {line}."
     )

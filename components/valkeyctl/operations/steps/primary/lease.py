@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.model import CONSENT_LINE, Member, pod_name
 from valkeyctl.dataplane.reconcile.plan import Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -56,7 +56,7 @@ class LeaseStrategy(SwitchoverStrategy):
 
     It acts like the manual mode while the Lease has no holder. The update appoints the first holder, whose agent then
     promotes it; the update itself promotes a member whose agent does not use the Lease. If the last holder is lost with
-    writes that no other member has, the agents wait for it until the user sets `allowDataLoss: true`.
+    writes that no other member has, the agents wait for it until the user sets `allowDataLoss`.
     """
 
     api: Api
@@ -65,6 +65,7 @@ class LeaseStrategy(SwitchoverStrategy):
     _holder: Member | None = None
     _lease_duration_s: float = DEFAULT_DURATION_S
     _accepts_data_loss: bool = False
+    _consent_line: str = CONSENT_LINE
     _persistent: bool = False
     _undecided_since: float | None = None
     _resource_version: str = ""
@@ -75,6 +76,7 @@ class LeaseStrategy(SwitchoverStrategy):
     def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:
         """Return `spec` with the Lease holder as the decision on the primary."""
         self._accepts_data_loss = spec.accept_data_loss
+        self._consent_line = spec.consent_line
         self._persistent = spec.persistent
         if refresh or time.monotonic() - self._read_at >= DECISION_CACHE_S:
             self._read_lease()
@@ -185,7 +187,7 @@ class LeaseStrategy(SwitchoverStrategy):
             return planned
         reason = (
             f"{holder} returns or another agent acquires the primary Lease (see the agents' logs); {holder} may have "
-            "unreplicated writes, which `allowDataLoss: true` discards"
+            f"unreplicated writes; to discard them, set {self._consent_line}"
         )
         waits = (
             Wait(item.member, reason) if item.reason is WaitReason.PRIMARY_UNDECIDED else item for item in planned.waits

@@ -38,7 +38,7 @@ from valkeyctl.operations.steps.bootstrap.lockout import Lockout
 from valkeyctl.operations.steps.teardown import leave_sentinels
 from valkeyctl.operations.steps.updater import UpdateContext
 from valkeyctl.operations.topology.source.reports import ReportPoller, informed_members
-from valkeyctl.operations.topology.source.rules import describe_fence, failback_error
+from valkeyctl.operations.topology.source.rules import describe_fence, failback_error, replacement_consent
 
 STEP_TIMEOUT_S = 60.0
 """Seconds for the members to respond, and for the standby to come within `MAX_DRAIN_BYTES` of the primary."""
@@ -162,8 +162,9 @@ class Fence:
     def _obstacle(self, report: SourceReport, primary: Member) -> str:
         """Return what to wait for before writes stop, or "". Raises BlockedError if waiting would not help."""
         session = self.session
-        if report.is_primary and not session.desired.allow_data_loss:
-            raise failback_error(self.source, "the other instance is active too, and its data would replace this one's")
+        if report.is_primary and not replacement_consent(session.desired, self.source).is_given:
+            cause = "the other instance is active too, and its data would replace this one's"
+            raise failback_error(session.desired, self.source, cause)
         if not report.is_primary:
             lag = self._lag(report, primary)
             if lag is None:

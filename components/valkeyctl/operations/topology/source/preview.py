@@ -13,6 +13,7 @@ from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import GroupInputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S
@@ -24,9 +25,12 @@ from valkeyctl.operations.topology.source.rules import (
     cutover_obstacle,
     describe_contact,
     failback_error,
+    forces_promotion,
     promotion_error,
     promotion_obstacle,
+    replacement_consent,
     reverts_fence,
+    source_error,
     starts_first,
     waiting_obstacle,
 )
@@ -59,7 +63,7 @@ def preview_source(desired: GroupInputs, log: Engine) -> None:
         preview_first_sync(desired, source, log)
         end = "it is promoted" if source.standby else "`bootstrap` is removed, which is the cutover"
         log.log_planned(f"stay read-only until {end}")
-        if source.standby and desired.allow_data_loss and desired.persistent:
+        if source.standby and desired.persistent and replacement_consent(desired, source).is_given:
             log.log_planned(f"{_CONSENT}: replace any data on retained volumes with that of the source", warn=True)
     for line, warn in describe_changes(desired, live) if live else ():
         log.log_planned(line, warn=warn)
@@ -79,7 +83,7 @@ def _observe(desired: GroupInputs) -> LiveSource | None:
 def _await_report(group: LiveGroup, desired: GroupInputs) -> SourceReport | None:
     """Request a report on the source. For a promotion without data loss, retry until it has the source's history."""
     # The address of a fenced source leads to no server for a moment after the fence, or after a lost Pod.
-    needs_source = desired.promotion_token and not desired.allow_data_loss
+    needs_source = desired.promotion_token and not forces_promotion(desired)
     timeout_s = reports.REPORT_TIMEOUT_S if needs_source else 0
     began_at = time.monotonic()
     report = None
@@ -104,15 +108,16 @@ def describe_changes(desired: GroupInputs, live: LiveSource) -> Lines:
         yield from _describe_fence(desired, after, live)
     elif after is not None and before is not None and before.address != after.address:
         yield f"replicate {after.address} instead of {before.address}", False
-        if desired.allow_data_loss:
+        if replacement_consent(desired, after).is_given:
             yield f"{_CONSENT}: if it has other data, that replaces the {live.keys} of this instance", True
-    elif live.report is not None and live.report.problem is not None:
+    elif after is not None and live.report is not None and live.report.problem is not None:
         problem = live.report.problem
-        if live.report.diverged and desired.allow_data_loss:
+        if live.report.diverged and replacement_consent(desired, after).is_given:
             replacement = f"replace {live.keys} with the data of the source ({live.report.contents})"
             yield f"{_CONSENT}: {replacement}, without a backup; {problem.cause}", True
         else:
-            yield f"the update cannot succeed yet: {problem}", True
+            error = source_error(desired, after, problem, diverged=live.report.diverged)
+            yield f"the update cannot succeed yet: {error.message}", True
 
 
 def _describe_fence(desired: GroupInputs, source: SourceConfig, live: LiveSource) -> Lines:
@@ -124,11 +129,11 @@ def _describe_fence(desired: GroupInputs, source: SourceConfig, live: LiveSource
         yield f"fence the instance: {steps}. Neither site accepts writes until that standby is promoted", True
     backup = "after a backup" if desired.backup_location else "without a backup, because `backup` is not set"
     failback = f"replace {live.keys} with the data of {address}, {backup}"
-    if desired.allow_data_loss:
+    if replacement_consent(desired, source).is_given:
         condition = f"if {address} is a primary, " if has_standby else ""
         yield f"{_CONSENT}: {condition}become read-only, and {failback}", True
     elif not has_standby:
-        raise failback_error(source, f"no standby replicates this instance, so the update would {failback}")
+        raise failback_error(desired, source, f"no standby replicates this instance, so the update would {failback}")
 
 
 def _describe_promotion(desired: GroupInputs, source: SourceConfig, live: LiveSource) -> Lines:
@@ -148,16 +153,16 @@ def _describe_promotion(desired: GroupInputs, source: SourceConfig, live: LiveSo
             )
             return
         yield f"promote the standby: it has every write ({live.keys}), and {source.address} is read-only", False
-    elif desired.allow_data_loss:
+    elif forces_promotion(desired):
         yield (
             f"{_CONSENT}: force the promotion with {live.keys}, although {obstacle}; {describe_contact(live.record)}",
             True,
         )
         yield f"{source.address} is NOT fenced: if it runs or returns, both sites accept writes", True
     elif not live.view.missing:
-        raise promotion_error(source, obstacle, live.record)
+        raise promotion_error(desired, source, obstacle, live.record)
     else:
-        yield f"promote the standby once that is safe, which it is not now: {obstacle}", True
+        yield f"promote the standby once that is safe, which it is not now: {obstacle}{_force_hint(desired)}", True
 
 
 def _describe_wait(desired: GroupInputs, source: SourceConfig, live: LiveSource) -> tuple[str, bool]:
@@ -169,8 +174,12 @@ def _describe_wait(desired: GroupInputs, source: SourceConfig, live: LiveSource)
     if not obstacle:
         return line, False
     if live.view.missing:
-        return f"{line}; that is not possible now: {obstacle}", True
-    raise promotion_error(source, obstacle, live.record)
+        return f"{line}; that is not possible now: {obstacle}{_force_hint(desired)}", True
+    raise promotion_error(desired, source, obstacle, live.record)
+
+
+def _force_hint(desired: GroupInputs) -> str:
+    return f". If the other site is lost, stop its clients, and set {desired.consent_to(Loss.FORCED_PROMOTION).line}"
 
 
 def _describe_cutover(desired: GroupInputs, source: SourceConfig, live: LiveSource) -> Lines:
@@ -178,7 +187,8 @@ def _describe_cutover(desired: GroupInputs, source: SourceConfig, live: LiveSour
     failover = " and enable automatic failover" if has_failover else ""
     steps = f"wait until its writes have stopped and are replicated, disconnect from it, then accept writes{failover}"
     yield f"cut over from {source.address}: {steps}; its later writes are not copied, and this cannot be undone", False
-    if (obstacle := cutover_obstacle(live.report)) and desired.allow_data_loss:
+    consent = desired.consent_to(Loss.FORCED_CUTOVER)
+    if (obstacle := cutover_obstacle(live.report)) and consent.is_given:
         yield f"{_CONSENT}: cut over although {obstacle}", True
     elif obstacle:
-        yield f"the cutover cannot finish yet: {obstacle}", True
+        yield f"the cutover cannot finish yet: {obstacle}. To cut over regardless, set {consent.line}", True

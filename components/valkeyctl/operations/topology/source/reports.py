@@ -19,6 +19,7 @@ from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.inputs.props import GroupInputs, InstanceRef
 from valkeyctl.operations.inputs.session import ReplicationSession, read_published_state
 from valkeyctl.operations.steps.pods.agents import request_agent
+from valkeyctl.operations.topology.source.rules import forces_promotion
 
 PROBLEM_TIMEOUT_S = 10.0
 """Seconds for which a problem must persist before the update fails. A new Role or NetworkPolicy takes effect later."""
@@ -34,7 +35,7 @@ def promotion_timeout_s(desired: GroupInputs, report: SourceReport | None) -> fl
     A missing report says nothing about the source, and refusing a planned promotion leaves both sites read-only.
     A forced promotion does not wait longer for one, because it ends an outage.
     """
-    is_planned = bool(desired.promotion_token) and not desired.allow_data_loss
+    is_planned = bool(desired.promotion_token) and not forces_promotion(desired)
     return REPORT_TIMEOUT_S if is_planned and report is None else PROBLEM_TIMEOUT_S
 
 

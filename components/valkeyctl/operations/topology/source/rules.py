@@ -1,14 +1,16 @@
 """When an instance may start or stop replicating a source without losing data, for the preview and the update. Pure."""
 
 import time
+from dataclasses import replace
 from datetime import UTC, datetime
 
-from valkeyctl.agent.source.report import SourceReport
-from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
+from valkeyctl.agent.source.report import SourceProblem, SourceReport, divergence_remedy
+from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.operations.inputs.consent import Consent, Loss
 from valkeyctl.operations.inputs.props import GroupInputs
 
 IDLE_S = 3.0
@@ -40,10 +42,20 @@ def cutover_obstacle(report: SourceReport | None) -> str:
     return f"{report.lag_bytes:,} bytes are not replicated yet" if report.lag_bytes else ""
 
 
+def forces_promotion(desired: GroupInputs) -> bool:
+    """Return whether the spec approves a promotion that can lose writes, or leave two instances writable."""
+    return desired.consent_to(Loss.FORCED_PROMOTION).is_given
+
+
+def replacement_consent(desired: GroupInputs, source: SourceConfig) -> Consent:
+    """Return the consent to replace the instance's data with that of `source`."""
+    return desired.consent_to(Loss.REPLACED_BY_SOURCE, str(source.address))
+
+
 def starts_first(desired: GroupInputs, record: SourceRecord | None) -> bool:
     """Return whether a promotion waits for the fence of the source, instead of having its token or consent."""
     is_fenced = record is not None and record.was_primary
-    return not (desired.promotion_token or desired.allow_data_loss or is_fenced)
+    return not (desired.promotion_token or forces_promotion(desired) or is_fenced)
 
 
 def is_read_only(report: SourceReport | None) -> bool:
@@ -126,19 +138,32 @@ def describe_fence(source: SourceConfig, record: SourceRecord) -> str:
     return done
 
 
-def failback_error(source: SourceConfig, cause: str) -> BlockedError:
+def source_error(
+    desired: GroupInputs, source: SourceConfig, problem: SourceProblem, *, diverged: bool
+) -> ValkeyctlError:
+    """Return the error for a problem that an agent has reported. Agents do not have the line that gives consent."""
+    if diverged:
+        line = replacement_consent(desired, source).line
+        problem = replace(problem, remedy=divergence_remedy(line, standby=source.standby))
+    return problem.as_error(source.key)
+
+
+def failback_error(desired: GroupInputs, source: SourceConfig, cause: str) -> BlockedError:
     """Return the error for an active instance whose data the source would replace, without consent."""
     return BlockedError(
         f"cannot make the instance a standby of {source.address} without discarding its data",
         where="standby",
         cause=cause,
-        remedy="For a failback, set `allowDataLoss: true` on the instance for one `pulumi up`. For a switchover, the "
+        remedy=f"For a failback, set {replacement_consent(desired, source).line}. For a switchover, the "
         "other instance must first be the standby of this one, with its link up.",
     )
 
 
-def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | None) -> BlockedError:
+def promotion_error(
+    desired: GroupInputs, source: SourceConfig, obstacle: str, record: SourceRecord | None
+) -> BlockedError:
     """Return the error for a promotion that has an obstacle, and no consent."""
+    line = desired.consent_to(Loss.FORCED_PROMOTION).line
     if _is_committed(record):
         return BlockedError(
             f"the switchover to {source.address} cannot be canceled, so the instance stays read-only",
@@ -146,7 +171,7 @@ def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | 
             cause=obstacle,
             remedy="Keep `standby.enabled: true` here, and run `pulumi up`. If the other site is still read-only, "
             "promote it with this stack's output `promotionToken`. You can then switch back. If it is lost, set "
-            "`allowDataLoss: true` here instead.",
+            f"{line} here instead.",
         )
     if record is not None and record.promotion_token:
         return BlockedError(
@@ -154,16 +179,16 @@ def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | 
             where="standby",
             cause=obstacle,
             remedy=f"To cancel the switchover, set `standby.enabled: false` and `standby.promotionToken: "
-            f'"{record.promotion_token}"` in this stack. If the other site is lost, set `allowDataLoss: true` as well.',
+            f'"{record.promotion_token}"` in this stack. If the other site is lost, set {line} as well.',
         )
+    forced = f"If it is lost, stop its clients, and set {line}."
     return BlockedError(
         f"cannot promote the standby of {source.address} safely, so it stays read-only",
         where="standby",
         cause=f"{obstacle}; {describe_contact(record)}",
         remedy="For a planned switchover, enable `standby` in the other stack while this update is waiting. If that "
         "instance is fenced already, copy its output `promotionToken` to `standby.promotionToken` here. This site must "
-        "be able to query that one. If it is lost, stop its clients, and set `allowDataLoss: true` on the instance for "
-        "one `pulumi up`. See docs/how-to/run-a-standby.md.",
+        f"be able to query that one. {forced} See docs/how-to/run-a-standby.md.",
     )
 
 

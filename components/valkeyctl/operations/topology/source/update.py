@@ -22,6 +22,7 @@ from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.records.desired_state import SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.records.status import write_source
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.session import ReplicationSession, read_published_state
 from valkeyctl.operations.steps.primary.switchover import GroupLoop
 from valkeyctl.operations.steps.updater import UpdateContext
@@ -31,17 +32,19 @@ from valkeyctl.operations.topology.source.rules import (
     committed_token,
     cutover_obstacle,
     describe_contact,
+    forces_promotion,
     is_read_only,
     not_new_error,
     promotion_error,
     promotion_obstacle,
+    replacement_consent,
     reverts_fence,
+    source_error,
     starts_first,
     waiting_obstacle,
 )
 
 _AWAIT_POLL_S = 0.01
-_CONSENT = "To cut over with the data that has arrived so far, set `allowDataLoss: true` for this `pulumi up`."
 
 
 class SourceUpdate:
@@ -126,13 +129,14 @@ class SourceUpdate:
 
     def _pending_sync(self, source: SourceConfig, member: Member, *, replaces_pods: bool) -> Plan[Action] | None:
         report = self._reports.poll()
-        if report is not None and report.diverged and self._desired.allow_data_loss and not self._has_consented:
+        may_replace = replacement_consent(self._desired, source).is_given and not self._has_consented
+        if report is not None and report.diverged and may_replace:
             self._accept_source(source, report)
         elif report is not None and report.problem is not None:
             if report.continues and replaces_pods:
                 return None
             if self._reports.problem_persists:
-                raise report.problem.as_error(source.key)
+                raise source_error(self._desired, source, report.problem, diverged=report.diverged)
         elif report is not None and report.linked:
             if (source != self._previous or self._has_consented) and not self._is_synced:
                 self._context.log(f"synchronized with {source.address} ({report.contents})")
@@ -172,9 +176,9 @@ class SourceUpdate:
         if was_promoted or published is None:
             return None
         if view.missing or not streams:
-            if self._source is None and not desired.allow_data_loss:
+            if self._source is None and not forces_promotion(desired):
                 obstacle = "an earlier promotion was interrupted, and a member is down or has restarted since"
-                raise promotion_error(source, obstacle, self.record)
+                raise promotion_error(self._desired, source, obstacle, self.record)
             return None
         write_desired_state(session.api, ref.namespace, published.with_source(source))
         Poll("the state of the source", reports.PROBLEM_TIMEOUT_S, FAST_POLL_S, self._context).until(self._reports.poll)
@@ -239,7 +243,7 @@ class SourceUpdate:
             obstacle = waiting_obstacle(report)
             if obstacle and (not is_announced or is_read_only(report)):
                 if time.monotonic() - possible_at >= reports.PROBLEM_TIMEOUT_S:
-                    raise promotion_error(source, obstacle, self.record)
+                    raise promotion_error(self._desired, source, obstacle, self.record)
                 continue
             possible_at = time.monotonic()
             if report is not None and report.awaits_fence and not is_announced:
@@ -249,7 +253,7 @@ class SourceUpdate:
                     "run `pulumi up` with `standby.enabled: true` there now"
                 )
         causes = (f"the source was not fenced within {timeout_s:g} s", obstacle)
-        raise promotion_error(source, "; ".join(filter(None, causes)), self.record)
+        raise promotion_error(self._desired, source, "; ".join(filter(None, causes)), self.record)
 
     def _needs_no_check(self, view: ReplicationView) -> bool:
         """Return whether a member was promoted by hand, or the instance has never been a complete standby."""
@@ -271,14 +275,14 @@ class SourceUpdate:
         if not (obstacle := promotion_obstacle(token, self.record, view, report)):
             self._context.log(f"verified that {source.address} is read-only, and has no write after the token")
             return Done()
-        if self._desired.allow_data_loss and (has_timed_out or not token):
+        if forces_promotion(self._desired) and (has_timed_out or not token):
             self._context.warn(
                 f"DATA LOSS: forcing the promotion although {obstacle}; {describe_contact(self.record)}. "
                 f"{source.address} is NOT fenced"
             )
             return Done()
         if has_timed_out:
-            raise promotion_error(source, obstacle, self.record)
+            raise promotion_error(self._desired, source, obstacle, self.record)
         return _waiting(self._session.members[0], f"it can be promoted ({obstacle})")
 
     def _await_catch_up(self, source: SourceConfig) -> None:
@@ -299,7 +303,7 @@ class SourceUpdate:
             return Done()
         if report is not None and report.problem is not None and not self._may_have_data(view):
             return Done()  # The first sync never succeeded, and the user has given up the source.
-        if obstacle and self._desired.allow_data_loss:
+        if obstacle and self._desired.consent_to(Loss.FORCED_CUTOVER).is_given:
             is_current = report is not None and report.lag_bytes == 0 and report.comparable
             if is_current or self._reports.waited_s >= reports.PROBLEM_TIMEOUT_S:
                 self._context.engine.warn(f"DATA LOSS: cutting over although {obstacle}; `allowDataLoss` is set")
@@ -313,10 +317,11 @@ class SourceUpdate:
         return self._context.formed or bool(view.missing) or any(node.has_data for node in view.nodes.values())
 
     def _cutover_error(self, source: SourceConfig, remedy: str) -> BlockedError:
+        line = self._desired.consent_to(Loss.FORCED_CUTOVER).line
         return BlockedError(
             f"the cutover from {source.address} could lose writes, so the instance stays read-only",
             cause=cutover_obstacle(self._reports.latest),
-            remedy=f"{remedy} {_CONSENT}",
+            remedy=f"{remedy} To cut over with the data that has arrived so far, set {line}.",
         )
 
     def _write(self, record: SourceRecord | None) -> None:
