@@ -376,7 +376,7 @@ class ClusterArgsDict(TypedDict, total=False):
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
-    allow_data_loss: Input[bool]
+    allow_data_loss: Input[str | None]
     allow_downtime: bool
     shards: int
     allow_few_shards: Input[bool]
@@ -461,7 +461,7 @@ class FailoverArgsDict(TypedDict, total=False):
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
-    allow_data_loss: Input[bool]
+    allow_data_loss: Input[str | None]
     allow_downtime: bool
     rollout: Input[instance.InstanceRollout | InstanceRolloutDict]
     primary: Input[int | None]
@@ -653,7 +653,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
-    allow_data_loss: Input[bool]
+    allow_data_loss: Input[str | None]
     allow_downtime: bool
     rollout: Input[instance.InstanceRollout | InstanceRolloutDict]
     primary: Input[int | None]
