@@ -20,7 +20,6 @@ from valkeyctl.kube.leases.primary import (
     with_holder,
 )
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
-from valkeyctl.kube.records.retained import RETAINED_STATE_ANNOTATION, read_retained_state
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     ensure_status,
@@ -31,6 +30,7 @@ from valkeyctl.kube.records.status import (
     write_bootstrap_progress,
     write_status,
 )
+from valkeyctl.kube.retained_state import RETAINED_STATE_ANNOTATION, read_retained_state
 from valkeyctl.operations.inputs.props import InstanceRef
 from valkeyctl.operations.steps.teardown import (
     MAX_FULL_COPIES,

@@ -17,8 +17,8 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.retained import RETAINED_STATE_ANNOTATION
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, render_status
+from valkeyctl.kube.retained_state import RETAINED_STATE_ANNOTATION
 from valkeyctl.operations.inputs.props import UNKNOWN
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider

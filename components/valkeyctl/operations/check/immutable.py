@@ -17,8 +17,8 @@ from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.size import differs_only_in_size
 from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of
 from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_architecture
-from valkeyctl.kube.records.retained import RETAINED_STATE_ANNOTATION
 from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.retained_state import RETAINED_STATE_ANNOTATION
 from valkeyctl.operations.check.temporary_replicas import foreseen_plan
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.consent import Consent, Loss

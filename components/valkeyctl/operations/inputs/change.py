@@ -18,9 +18,9 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.ownership import ObjectRef, check_ownership, list_kinds
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
-from valkeyctl.kube.records.retained import read_retained_state
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_status
 from valkeyctl.kube.records.storage import storage_from
+from valkeyctl.kube.retained_state import read_retained_state
 from valkeyctl.kube.secrets import is_pod_running, running_servers
 from valkeyctl.operations.inputs.consent import Consent, Loss
 from valkeyctl.operations.inputs.engine import Engine

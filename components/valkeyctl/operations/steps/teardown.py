@@ -20,13 +20,13 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, status_n
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
-from valkeyctl.kube.records.retained import RETAINED_STATE_ANNOTATION, existing_claims
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     keep_bootstrap_progress,
     mark_destroying,
     write_status,
 )
+from valkeyctl.kube.retained_state import RETAINED_STATE_ANNOTATION, existing_claims
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import previous_sentinel_access_of
 from valkeyctl.operations.inputs.engine import Engine

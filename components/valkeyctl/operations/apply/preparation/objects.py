@@ -12,8 +12,8 @@ from valkeyctl.kube.ownership import (
 from valkeyctl.kube.pods.workloads import shard_of
 from valkeyctl.kube.records.desired_state import ensure_desired_state
 from valkeyctl.kube.records.lockout import write_lockout
-from valkeyctl.kube.records.retained import read_retained_state
 from valkeyctl.kube.records.status import ORIGINAL_STATUS, ensure_status, read_status
+from valkeyctl.kube.retained_state import read_retained_state
 from valkeyctl.operations.check.immutable import workloads_of_other_kind
 from valkeyctl.operations.check.lost import existing_workloads, has_no_data
 from valkeyctl.operations.check.persistence.deleted_claims import deleted_claim_names, deleted_claims
