@@ -52,7 +52,7 @@ def test_replicas_follow_a_replaced_pod_while_dns_has_its_former_address(version
 
 
 def test_recovery_without_last_primary_volume_needs_data_loss_consent() -> None:
-    """After the loss of all Pods, no server knows how recent its data is. `allowDataLoss: true` gives the consent."""
+    """After the loss of all Pods, no server knows how recent its data is. `allowDataLoss` gives the consent."""
     with formed_group("9.1", LEASE, **AOF) as (pods, keys):
         pods.restart_all(empty=[FIRST])
         time.sleep(2 * LEASE_DURATION_S)

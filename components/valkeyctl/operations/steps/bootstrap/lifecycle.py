@@ -175,7 +175,7 @@ class BootstrapPhase:
         raise ValkeyctlError(
             f"the copy of {record.origin} must be repeated",
             cause="a primary restarted or failed over after its keys were counted, and its successor may lack some",
-            remedy=recovery_options(desired, record),
+            remedy=recovery_options(self.desired, record),
         )
 
     def _restore(self, planned: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
