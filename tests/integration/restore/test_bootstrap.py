@@ -347,8 +347,9 @@ def test_restore_in_place_runs_once_per_token(damaged: Stage, capsys: Capture) -
         damaged.execute("SET", "newer", "value")
 
     damaged.declare(backup=VOLUME, inPlace={"token": "first"})
-    assert "has been used" in damaged.preview(capsys)
+    assert "the token `first` has been used" in damaged.preview(capsys)
     del env.fake.objects[STATUS]
+    damaged.consent()  # Without the status, the preview cannot know that. The update does.
     env.update()
     env.outs = {}
     env.create()
@@ -368,7 +369,6 @@ def test_backup_of_another_tenant_is_restored_only_from_a_named_location(damaged
     assert hold.exists()
 
     damaged.declare(backup=VOLUME, inPlace={"token": "first"})
-    damaged.consent()
     damaged.env.update()
     assert damaged.keys == FILLED
     assert f"read backup {BACKUP} of test/sessions" in capsys.readouterr().err

@@ -7,7 +7,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.leases.primary import withdraw_data_loss_consent
-from valkeyctl.kube.records.status import ConsentRecord, InstanceStatus, write_consent
+from valkeyctl.kube.records.status import ConsentRecord, InstanceStatus, ensure_status, write_consent
 from valkeyctl.operations.inputs.consent import last_serial
 from valkeyctl.operations.inputs.props import AssignmentInputs
 
@@ -23,6 +23,7 @@ def using_consent(desired: AssignmentInputs, status: InstanceStatus | None, api:
     if serial <= record.used:
         yield
         return
+    ensure_status(api, desired.namespace, desired.instance, desired.owner, architecture=desired.architecture)
     write_consent(api, desired.namespace, desired.instance, ConsentRecord(serial, record.used))
     try:
         yield
