@@ -12,6 +12,8 @@ from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.quantity import quantity
 
 _ERROR_CONDITIONS = ("ControllerResizeError", "NodeResizeError")
+#: The statuses after the controller's part. external-resizer keeps the error of an attempt before the successful one.
+_NODE_STATUSES = ("NodeResizePending", "NodeResizeInProgress", "NodeResizeInfeasible", "NodeResizeFailed")
 #: Kubernetes 1.31 renamed `…Failed` to `…Infeasible`.
 _FINAL_ERRORS = ("ControllerResizeInfeasible", "NodeResizeInfeasible", "ControllerResizeFailed", "NodeResizeFailed")
 
@@ -52,14 +54,17 @@ def expansion_of(status: Object, request: str) -> Expansion | None:
         return None
     listed: list[Object] = status.get("conditions") or []
     conditions = {one["type"]: str(one.get("message") or "") for one in listed if one.get("status") == "True"}
+    progress = (status.get("allocatedResourceStatuses") or {}).get("storage")
+    if progress in _NODE_STATUSES:
+        conditions.pop("ControllerResizeError", None)
     errors = [one_line(conditions[name]) for name in _ERROR_CONDITIONS if name in conditions]
-    has_final_error = (status.get("allocatedResourceStatuses") or {}).get("storage") in _FINAL_ERRORS
+    has_final_error = progress in _FINAL_ERRORS
     # Until the resizer has seen a new request, the status still has the verdict on the previous one.
     attempted = (status.get("allocatedResources") or {}).get("storage", request)
     if has_final_error and quantity(attempted) == quantity(request):
         return Expansion(capacity, ExpansionState.INFEASIBLE, "; ".join(errors))
     if errors or has_final_error:
         return Expansion(capacity, ExpansionState.FAILING, "; ".join(errors))
-    if "FileSystemResizePending" in conditions:
+    if "FileSystemResizePending" in conditions or progress == "NodeResizePending":
         return Expansion(capacity, ExpansionState.AWAITING_NODE)
     return Expansion(capacity, ExpansionState.RESIZING if "Resizing" in conditions else ExpansionState.REQUESTED)

@@ -72,6 +72,8 @@ def grow(fake: FakeApi, engine: Mock, old: int = 1, new: int = 4, timeout_s: flo
         (RESIZING, ExpansionState.RESIZING),
         (status("FileSystemResizePending"), ExpansionState.AWAITING_NODE),
         (status("FileSystemResizePending", "NodeResizeError"), ExpansionState.FAILING),
+        (status("ControllerResizeError", verdict="NodeResizePending"), ExpansionState.AWAITING_NODE),
+        (status("ControllerResizeError", "NodeResizeError", verdict="NodeResizePending"), ExpansionState.FAILING),
         (INFEASIBLE, ExpansionState.INFEASIBLE),
         (status(verdict="NodeResizeFailed"), ExpansionState.INFEASIBLE),
         (status(verdict="ControllerResizeInfeasible", attempted="4Ti"), ExpansionState.FAILING),
@@ -117,6 +119,26 @@ def test_error_after_an_update_fails_the_next_one(fake: FakeApi) -> None:
     assert preview(change(inputs, inputs))
     with pytest.raises(ExpansionFailedError):
         grow(fake, Mock(), old=4)
+
+
+def test_driver_that_expands_only_offline_gets_its_pause_and_the_resume(fake: FakeApi) -> None:
+    put_claim(fake, "4Gi", FAILING)
+    running = storage_inputs(fake, 4)
+    paused = {**running, "paused": True}
+    with pytest.raises(ExpansionFailedError) as raised:
+        expand_claims(change(running, running))
+    assert "`paused: true`" in raised.value.render()
+    for olds, news in ((running, paused), (paused, paused), (paused, running)):
+        expand_claims(change(olds, news))
+    put_claim(fake, "4Gi", status("ControllerResizeError", "FileSystemResizePending", verdict="NodeResizePending"))
+    expand_claims(change(running, running))
+
+
+def test_pause_with_a_larger_size_does_not_wait_for_a_failing_driver(fake: FakeApi) -> None:
+    put_claim(fake, "1Gi", status())
+    engine = Mock(keep_waiting=driver(fake, FAILING))
+    expand_claims(change(storage_inputs(fake, 1), {**storage_inputs(fake, 4), "paused": True}, engine))
+    assert "still pending" in engine.warn.call_args.args[0]
 
 
 def test_failed_expansion_can_be_reverted_or_retried_with_a_smaller_size(fake: FakeApi) -> None:

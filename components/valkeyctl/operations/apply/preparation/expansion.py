@@ -14,6 +14,15 @@ from valkeyctl.operations.inputs.change import Change
 #: Seconds to wait for an expansion. It takes the driver's time, and then up to a sync period of the kubelet.
 EXPANSION_TIMEOUT_S = 120.0
 
+_REMEDY = (
+    "Fix the cause, and run `pulumi up` again. Or set a smaller size or the previous one, or move to another "
+    "`storageClassName`."
+)
+_OFFLINE_REMEDY = (
+    "If the driver expands only volumes that are not in use, set `paused: true`, and resume once `valkeyctl status` "
+    "no longer shows the error."
+)
+
 
 class ExpansionFailedError(ValkeyctlError):
     """The storage driver cannot give a volume the size in the spec."""
@@ -36,8 +45,7 @@ def expand_claims(change: Change) -> None:
             f"cannot expand {pluralize(len(failed), 'volume')}",
             where="persistence.size",
             cause=describe_expansions(failed),
-            remedy="Fix the cause, and run `pulumi up` again. Or set a smaller size or the previous one, or move to "
-            "another `storageClassName`.",
+            remedy=f"{_REMEDY} {_OFFLINE_REMEDY}" if change.new.has_servers else _REMEDY,
         )
     if pending := describe_expansions(claims):
         change.engine.warn(f"the expansion is still pending: {pending}. `valkeyctl status` shows its progress.")
@@ -49,6 +57,8 @@ def _await_expansions(change: Change, names: Collection[str]) -> Sequence[Claim]
     final_states = [ExpansionState.INFEASIBLE]
     if not change.running:
         final_states.append(ExpansionState.AWAITING_NODE)
+    if new.paused:  # The Pods stop only after this step, and the driver may need that.
+        final_states += [ExpansionState.FAILING, ExpansionState.AWAITING_NODE]
     claims = list[Claim]()
     for _ in Poll("the volumes to expand", min(EXPANSION_TIMEOUT_S, new.timeout_s), SLOW_POLL_S, change.engine):
         claims = [claim for claim in read_claims(new.retrying_api, new.namespace).values() if claim.name in names]

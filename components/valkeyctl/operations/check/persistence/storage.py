@@ -113,7 +113,12 @@ def _unfinished_expansions(change: Change) -> list[Claim]:
 
 
 def failed_expansions(change: Change) -> list[Claim]:
-    """Return the PVCs that an error keeps below the size in the spec, unless they are replaced. Raises KubeError."""
+    """Return the PVCs that an error keeps below the size in the spec, unless they are replaced. Raises KubeError.
+
+    There are none in a pause or a resume, because some drivers expand only a volume that no Pod uses.
+    """
+    if change.old.paused or change.new.paused:
+        return []
     unfinished = _unfinished_expansions(change)
     return [claim for claim in unfinished if claim.expansion and claim.expansion.has_error and not claim.outdated]
 
