@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 import valkey
+from valkey._parsers import _LibvalkeyParser
+from valkey.connection import AbstractConnection, DefaultParser
 
 from tests.support.certificates import Authority
 from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S
@@ -245,6 +247,28 @@ def test_valkey_client_works_and_raises_connection_error_on_close() -> None:
         with pytest.raises(valkey.exceptions.ConnectionError):
             client.get("key")
         assert time.monotonic() - began < TIMEOUT_S
+
+
+def test_valkey_client_works_where_libvalkey_is_the_default_parser(monkeypatch: pytest.MonkeyPatch) -> None:
+    constructor = AbstractConnection.__init__
+    assert DefaultParser in constructor.__defaults__
+    defaults = tuple(_LibvalkeyParser if value is DefaultParser else value for value in constructor.__defaults__)
+    monkeypatch.setattr(constructor, "__defaults__", defaults)
+    with serving(_fake_valkey) as server:
+        assert PortForwardDialer(api_of(server), "valkey", RIGHT).dial(ENDPOINT, LONG_WAIT_S).ping()
+
+
+def test_server_is_verified_by_certifi_if_python_has_no_ca_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority = Authority(tmp_path)
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.setenv(name, str(tmp_path / "missing"))
+    with serving(echo, tls=authority.server("127.0.0.1")) as server, pytest.raises(ssl.SSLCertVerificationError):
+        open_tunnel(api_of(server), "valkey", "p", 6379, LONG_WAIT_S)
+    monkeypatch.setattr("certifi.where", lambda: str(authority.ca))
+    with serving(echo, tls=authority.server("127.0.0.1")) as server:
+        open_tunnel(api_of(server), "valkey", "p", 6379, LONG_WAIT_S).close()
 
 
 def test_wrong_password_is_rejected_and_not_shown() -> None:

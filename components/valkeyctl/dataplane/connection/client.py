@@ -11,6 +11,7 @@ from typing import Any, Protocol, cast
 
 import valkey
 from valkey import exceptions as valkey_errors
+from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # The version is pinned exactly.
 from valkey.connection import Connection, ConnectionPool
 
 from valkeyctl.dataplane import errors
@@ -204,6 +205,8 @@ def client_over(
         username=credentials.user,
         password=credentials.password,
         socket_timeout=timeout_s,
+        # If libvalkey is installed, valkey-py prefers its parser, which cannot read from a port-forward.
+        parser_class=_RESP2Parser,
         # CLIENT SETINFO would cost two more round trips per connection.
         lib_name=None,
         lib_version=None,

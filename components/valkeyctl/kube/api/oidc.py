@@ -1,12 +1,11 @@
 """The ID token of a kubeconfig's `auth-provider: oidc`, and its renewal.
 
 An issuer may accept each refresh token only once. The new tokens are therefore saved to the kubeconfig, as kubectl does
-it, or the user would be logged out. Agents cannot import this module, because they have neither PyYAML nor certifi.
+it, or the user would be logged out. Agents cannot import this module, because they do not have PyYAML.
 """
 
 import base64
 import json
-import ssl
 import threading
 import time
 from collections.abc import Generator, Iterator, Mapping
@@ -16,7 +15,6 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import quote_plus
 
-import certifi
 import urllib3
 import yaml
 
@@ -136,8 +134,7 @@ def _request_tokens(config: Config, where: str) -> dict[str, str]:
 
 
 def _post_refresh_token(config: Config, where: str) -> urllib3.BaseHTTPResponse:
-    system_file = Path(ssl.get_default_verify_paths().cafile or certifi.where())
-    ca_pem = data_of(config, "idp-certificate-authority", where) or system_file.read_text("utf-8")
+    ca_pem = data_of(config, "idp-certificate-authority", where)
 
     def send(method: str, url: str, **options: Any) -> urllib3.BaseHTTPResponse:
         with create_pool(ApiTarget(url, where, ca_pem)) as pool:

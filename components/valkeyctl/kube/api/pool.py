@@ -8,6 +8,7 @@ from urllib.parse import unquote, urlsplit
 import urllib3
 from urllib3.exceptions import InsecureRequestWarning
 from urllib3.util.ssl_ import ALPN_PROTOCOLS
+lazy import certifi  # Agents do not have it. They get the CA of their ServiceAccount.
 lazy from urllib3.contrib.socks import SOCKSProxyManager  # Agents do not have PySocks.
 
 from valkeyctl.dataplane.connection.tls import load_pair
@@ -37,6 +38,13 @@ class ThreadSafeSslContext(ssl.SSLContext):
             self._protocols = wanted
 
 
+def _trust_public_authorities(context: ssl.SSLContext) -> None:
+    """Trust the system's CAs. Add those of certifi if Python has no CA file, as python.org's build for macOS."""
+    context.load_default_certs()
+    if not ssl.get_default_verify_paths().cafile:
+        context.load_verify_locations(certifi.where())
+
+
 def _tls_context(target: ApiTarget, client: ClientCertificate | None) -> ssl.SSLContext:
     context = ThreadSafeSslContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols(ALPN_PROTOCOLS)
@@ -52,7 +60,7 @@ def _tls_context(target: ApiTarget, client: ClientCertificate | None) -> ssl.SSL
         except ssl.SSLError as error:
             raise KubeconfigError(f"{target.origin}: certificate-authority is not a PEM certificate") from error
     else:
-        context.load_default_certs()
+        _trust_public_authorities(context)
     if client:
         try:
             load_pair(context, *client)
@@ -84,6 +92,6 @@ def create_pool(target: ApiTarget, client: ClientCertificate | None = None) -> u
         # The proxy gets no client certificate, and may have its own from the cluster's CA or one of the system's.
         context = _tls_context(target, None)
         settings["proxy_ssl_context"] = context
-        context.load_default_certs()
+        _trust_public_authorities(context)
     headers = urllib3.make_headers(proxy_basic_auth=f"{username}:{password}") if username else None
     return urllib3.ProxyManager(proxy, proxy_headers=headers, **settings)
