@@ -3,7 +3,7 @@
 The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 and pulumi-kubernetes 4.34):
 
     needed                               internal that provides it                        if it is missing
-    log lines attached to a resource     the Engine gRPC stub                             warning
+    log lines attached to a resource     the Engine gRPC stub, `PULUMI_RPC_TOKEN`         standard error
     errors without a traceback           the name `traceback` in the server's module      warning
     whether the program has raised       local `ex` of `run_pulumi_func`                  one false warning
     URN of the current request           local `request` in the server's stack frame      refusal
@@ -272,6 +272,9 @@ class EngineConnection:
         self._probed_at = float("-inf")
         self._alive = True
         self._running_requests = 0
+        # From CLI 3.283, `PULUMI_GRPC_AUTH=require` makes the engine reject a call without the token of this run.
+        token = os.environ.get("PULUMI_RPC_TOKEN")
+        self._metadata = [("authorization", f"Bearer {token}")] if token else []
         try:
             proto = importlib.import_module("pulumi.runtime.proto")
             self._log_request = proto.LogRequest
@@ -283,14 +286,22 @@ class EngineConnection:
             sys.stderr.write(f"{problem}\n")
 
     def log(self, message: str, severity: str, urn: str, *, ephemeral: bool) -> None:
-        """Send a log line. Ignores errors, because a lost line must not abort the operation."""
-        if self._log is None:
-            if severity != "DEBUG" and not ephemeral:
-                sys.stderr.write(f"{message}\n")
+        """Send a log line. Never raises, because a lost line must not abort the operation.
+
+        If the engine does not take a line that would stay in the output, the line goes to standard error, which Pulumi
+        shows under the stack.
+        """
+        if self._log is not None:
+            request = self._log_request(severity=severity, message=message, urn=urn, ephemeral=ephemeral)
+            with contextlib.suppress(grpc.RpcError):
+                self._log(request, timeout=_CALL_TIMEOUT_S, metadata=self._metadata)
+                return
+        if severity == "DEBUG" or ephemeral:
             return
-        request = self._log_request(severity=severity, message=message, urn=urn, ephemeral=ephemeral)
-        with contextlib.suppress(grpc.RpcError):
-            self._log(request, timeout=_CALL_TIMEOUT_S)
+        resource = urn.rpartition("::")[2]
+        label = "warning" if severity == "WARNING" else ""
+        with contextlib.suppress(OSError):  # The pipe closes when the CLI exits.
+            sys.stderr.write(": ".join(filter(None, (label, resource, message))) + "\n")
 
     def alive(self) -> bool:
         """Return whether the engine still accepts connections. Probes at most four times per second."""

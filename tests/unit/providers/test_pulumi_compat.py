@@ -2,6 +2,7 @@
 
 import ast
 import re
+import secrets
 import subprocess
 import sys
 import time
@@ -24,8 +25,10 @@ from tests.unit.providers.fake_engine import ROOT, TIMEOUT_S, FakeEngine
 from tests.unit.providers.scripted_provider import USER_ERROR, ScriptedProvider
 from valkeyctl.providers import pulumi_compat
 from valkeyctl.providers.pulumi_compat import (
+    EngineConnection,
     ProviderInputs,
     PulumiCompatError,
+    PulumiEngine,
     parse_engine_address,
 )
 
@@ -194,6 +197,27 @@ def test_log_lines_carry_the_urn_and_the_self_check_is_silent(fake_engine: FakeE
     with provider_process(*flags, fake_engine.address) as (_process, stub):
         create(stub, action="log")
     assert fake_engine.lines == [("halfway", URN, True), ("joined 2 nodes", URN, False)]
+
+
+def test_log_lines_carry_the_token_of_the_run(fake_engine: FakeEngine, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_engine.token = secrets.token_urlsafe()
+    monkeypatch.setenv("PULUMI_RPC_TOKEN", fake_engine.token)
+    PulumiEngine(EngineConnection(fake_engine.address), URN).warn("discards 3 keys")
+    assert fake_engine.lines == [("discards 3 keys", URN, False)]
+
+
+def test_lines_that_the_engine_rejects_go_to_standard_error(
+    fake_engine: FakeEngine, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_engine.token = secrets.token_urlsafe()
+    engine = PulumiEngine(EngineConnection(fake_engine.address), URN)
+    engine.debug("CLUSTER MEET")
+    engine.progress("halfway")
+    engine.log_planned("add 1 shard")
+    engine.warn("discards 3 keys")
+    assert capsys.readouterr().err == "sessions: to do: add 1 shard\nwarning: sessions: discards 3 keys\n"
+    monkeypatch.setattr(sys, "stderr", mock.Mock(write=mock.Mock(side_effect=BrokenPipeError)))
+    engine.warn("the CLI has exited")
 
 
 def test_a_user_error_has_no_traceback_but_a_bug_does(fake_engine: FakeEngine) -> None:
