@@ -9,9 +9,10 @@ those features. It depends on:
 - the `PULUMI_*` environment variables of the Python language host, only if an old CLI does not call `ConfigureStack`.
 
 `self_check` and the imports verify the first two at start-up. Without them a rule could pass in silence, so the pack
-stops instead, and requirements.txt caps both SDKs.
+stops instead. It is therefore safe for requirements.txt to accept later versions of both SDKs.
 """
 
+import inspect
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -20,7 +21,6 @@ from typing import Any, Protocol
 import grpc
 import pulumi_policy.policy
 from google.protobuf import json_format, struct_pb2
-from pulumi.runtime import get_config_env
 from pulumi_policy import (
     Policy,
     PolicyPack,
@@ -33,6 +33,9 @@ from pulumi_policy import (
 from .model import UNKNOWN, Resource, Stack, StackName
 from .parsing import at
 
+#: The versions that the internals were verified with.
+VERIFIED_VERSIONS = "pulumi==3.272.0 pulumi-policy==1.21.0"
+
 
 class IncompatibleSdkError(Exception):
     """The installed Pulumi SDKs lack an internal interface that the pack depends on."""
@@ -41,11 +44,12 @@ class IncompatibleSdkError(Exception):
         super().__init__(
             "the policy pack cannot run with the installed versions of pulumi and pulumi-policy\n"
             f"  cause: {cause}\n"
-            "  fix:   install the versions in the pack's requirements.txt, or adapt its pulumi_compat.py"
+            f"  fix:   run `pip install {VERIFIED_VERSIONS}`, or adapt the pack's pulumi_compat.py"
         )
 
 
 try:
+    from pulumi.runtime import get_config_env
     from pulumi.runtime.proto import analyzer_pb2
     from pulumi_policy.deserialize import SPECIAL_SECRET_SIG, SPECIAL_SIG_KEY
     from pulumi_policy.proxy import UnknownValueError, _is_unknown  # pyright: ignore[reportPrivateUsage]
@@ -64,6 +68,8 @@ _REQUEST_FIELDS = {
     "AnalyzeStackRequest": ("resources",),
     "AnalyzerResource": ("properties", "provider"),
 }
+_ENCODED_UNKNOWN = "04da6b54-80e4-46f7-96ec-b56ff0331ba9"
+_ENCODED_SECRET = {"4dabf18193072939515e22adb298388d": "1b47061264138c4ac30d75fd1eb44270", "value": ""}
 _HELM_TYPE_PREFIX = "kubernetes:helm.sh/"
 
 ProfileValidator = Callable[[Mapping[str, Mapping[str, Any]]], Iterable[str]]
@@ -84,7 +90,7 @@ class Observer(Protocol):
 
 def self_check() -> None:
     """Raise IncompatibleSdkError unless the installed SDKs have the internals that this module depends on."""
-    if problems := [*_servicer_problems(), *_protocol_problems()]:
+    if problems := [*_servicer_problems(), *_protocol_problems(), *_encoding_problems()]:
         raise IncompatibleSdkError("; ".join(problems))
 
 
@@ -93,7 +99,12 @@ def _servicer_problems() -> Iterator[str]:
     if servicer is None:
         yield f"pulumi_policy.policy.{_SERVICER} does not exist"
         return
-    yield from (f"{_SERVICER}.{name} does not exist" for name in _OVERRIDDEN_METHODS if not hasattr(servicer, name))
+    for name in _OVERRIDDEN_METHODS:
+        method = getattr(servicer, name, None)
+        if method is None:
+            yield f"{_SERVICER}.{name} does not exist"
+        elif inspect.iscoroutinefunction(method) or len(inspect.signature(method).parameters) != 3:
+            yield f"{_SERVICER}.{name} is not a plain method of a request and its context"
     # Replacing the class takes effect only if PolicyPack resolves it by name when it starts the server.
     if _SERVICER not in PolicyPack.__init__.__code__.co_names:
         yield f"PolicyPack does not use {_SERVICER}"
@@ -108,6 +119,16 @@ def _protocol_problems() -> Iterator[str]:
         message = analyzer_pb2.DESCRIPTOR.message_types_by_name.get(name)
         present = message.fields_by_name if message is not None else ()
         yield from (f"the analyzer protocol has no field {name}.{field}" for field in fields if field not in present)
+    if not hasattr(analyzer_pb2, "ADVISORY"):
+        yield "the analyzer protocol has no enforcement level ADVISORY"
+
+
+def _encoding_problems() -> Iterator[str]:
+    """Decode a value of each kind as the engine sends it. A rule would otherwise take either for an ordinary value."""
+    if _decode(_ENCODED_UNKNOWN) is not UNKNOWN:
+        yield "the SDK does not recognize an unknown value"
+    if _decode(_ENCODED_SECRET, mask_secrets=True) is not UNKNOWN:
+        yield "the SDK does not recognize a secret"
 
 
 def install_hooks(validate_profile: ProfileValidator, observer: Observer) -> None:

@@ -10,6 +10,10 @@ from policies import pack, pulumi_compat
 from policies.pulumi_compat import IncompatibleSdkError, self_check, stack_from_environment
 
 
+async def coroutine_method(_self: object, _request: object, _context: object) -> None:
+    """A method of a servicer that has moved to `grpc.aio`."""
+
+
 def test_installed_sdk_passes() -> None:
     self_check()
 
@@ -21,8 +25,11 @@ def test_installed_sdk_passes() -> None:
         ("pulumi_policy.PolicyPack.__init__", lambda _self: None, "PolicyPack does not use"),
         ("policies.pulumi_compat._REQUEST_FIELDS", {"AnalyzeRequest": ("gone",)}, "AnalyzeRequest.gone"),
         ("pulumi_policy.policy._PolicyAnalyzerServicer.AnalyzeStack", lambda _self: None, "does not select policies"),
+        ("pulumi_policy.policy._PolicyAnalyzerServicer.Configure", coroutine_method, "Configure is not a plain method"),
+        ("policies.pulumi_compat._is_unknown", lambda _value: False, "an unknown value"),
+        ("policies.pulumi_compat.SPECIAL_SECRET_SIG", "another", "a secret"),
     ],
-    ids=["method", "servicer lookup", "protocol field", "policy selection"],
+    ids=["method", "servicer lookup", "protocol field", "policy selection", "coroutine", "unknown", "secret"],
 )
 def test_sdk_change_is_detected(monkeypatch: pytest.MonkeyPatch, target: str, value: object, cause: str) -> None:
     monkeypatch.setattr(target, value)
