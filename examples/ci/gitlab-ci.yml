@@ -13,7 +13,7 @@ stages: [preview, dev, staging, prod, drift]
     key: {files: [requirements.txt]}
     paths: [.cache/pip]
   before_script:
-    - curl -fsSL https://get.pulumi.com | sh -s -- --version 3.276.0
+    - curl -fsSL https://get.pulumi.com | sh -s -- --version 3.284.0
     - export PATH="$HOME/.pulumi/bin:$PATH"
     - python -m venv .venv
     - . .venv/bin/activate

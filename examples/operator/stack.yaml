@@ -47,6 +47,21 @@ spec:
     PULUMI_CONFIG_PASSPHRASE: {type: Secret, secret: {name: pulumi, key: passphrase}}
   workspaceTemplate:
     spec:
-      image: pulumi/pulumi:3.276.0-nonroot
+      # Pulumi's images lack Python 3.15, so the Pod runs Python's image, and an init container adds the CLI.
+      image: python:3.15.2
+      env:
+        - {name: PATH, value: "/share/bin:/usr/local/bin:/usr/bin:/bin"}
+        # The operator runs the Pod as user 1000, who has no entry in this image's /etc/passwd.
+        - {name: HOME, value: /share/home}
+        - {name: USER, value: pulumi}
       resources:
         requests: {cpu: 100m, memory: 1Gi}
+      podTemplate:
+        spec:
+          initContainers:
+            - name: install-pulumi
+              image: pulumi/pulumi-base:3.284.0
+              command: [sh, -c, "mkdir -p /share/home && cp -R /pulumi/bin /share"]
+              securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+              volumeMounts: [{name: share, mountPath: /share}]
+          containers: [{name: pulumi}]

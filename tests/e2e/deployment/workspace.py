@@ -1,7 +1,7 @@
 """Pulumi in a Pod, as the Pulumi Kubernetes Operator runs it for examples/operator/stack.yaml.
 
 The commands and the Pod follow the source of release 2.9.0: `Up` in agent/pkg/server/server.go, and `newStatefulSet` in
-operator/internal/controller/auto/workspace_controller.go. Pulumi's image is not available to the tests, so the Pod
+operator/internal/controller/auto/workspace_controller.go. The tests do not have the example's images, so the Pod
 mounts the host's programs and Python packages instead. For the same reason, it does not run `pulumi install`.
 """
 
@@ -94,7 +94,6 @@ class Workspace:
     def _start(self, kube: Kube) -> None:
         namespace = self._laptop.namespace
         (self._folder / "home" / ".pulumi" / "plugins").mkdir(parents=True)
-        (self._folder / "passwd").write_text(f"pulumi:x:{USER_ID}:{USER_ID}::/home/pulumi:/bin/sh\n")
         writable = (self._folder, self._laptop.backend)
         subprocess.run(["chown", "-R", f"{USER_ID}:{USER_ID}", *writable], check=True, timeout=60)
         role = documented_role()
@@ -156,16 +155,20 @@ class Workspace:
         """Return the host's paths by their path in the Pod. None has a kubeconfig or the checkout's packages."""
         programs = (Path(sys.prefix), Path(sys.base_prefix), paths.cache_dir(), self._pulumi().resolve().parent)
         same_path = [*map(Path, _SYSTEM_FOLDERS), *programs, self._folder, self._laptop.backend]
+        home = self._example_variables()["HOME"]
         return {
             **{str(path): path for path in same_path if path.exists()},
             CHECKOUT_IN_POD: self.stack.project,
-            "/etc/passwd": self._folder / "passwd",
-            "/home/pulumi": self._folder / "home",
-            "/home/pulumi/.pulumi/plugins": Path(self._laptop.env["PULUMI_HOME"]) / "plugins",
+            home: self._folder / "home",
+            f"{home}/.pulumi/plugins": Path(self._laptop.env["PULUMI_HOME"]) / "plugins",
         }
 
+    def _example_variables(self) -> dict[str, str]:
+        workspace = self._example["Stack"]["spec"]["workspaceTemplate"]["spec"]
+        return {variable["name"]: variable["value"] for variable in workspace["env"]}
+
     def _image_variables(self) -> list[Object]:
-        """Return the variables that the image, the operator and the local build of Pulumi provide."""
+        """Return the variables that the example, the operator and the local build of Pulumi provide."""
         inherited = (
             "GOGC",
             "PULUMI_BACKEND_URL",
@@ -175,8 +178,8 @@ class Workspace:
             "PULUMI_SKIP_UPDATE_CHECK",
         )
         variables = {
+            **self._example_variables(),
             "PATH": f"{self._pulumi().parent}:{sys.prefix}/bin:/usr/bin:/bin",
-            "HOME": "/home/pulumi",
             **{name: self._laptop.env[name] for name in inherited},
         }
         return [{"name": name, "value": value} for name, value in variables.items()]

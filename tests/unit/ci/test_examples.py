@@ -1,8 +1,10 @@
 """The GitHub Actions and GitLab CI examples: schema validity, and the Pulumi commands that they run."""
 
 import os
+import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -79,3 +81,10 @@ def test_gitlab_merge_request_gets_only_dev_credentials() -> None:
 def test_every_job_with_the_requirements_installs_the_checkout(example: Path) -> None:
     text = example.read_text()
     assert text.count("--no-build-isolation -e .") == text.count("-r requirements.txt") > 0
+
+
+def test_every_example_brings_the_python_that_the_program_requires() -> None:
+    required = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
+    for example in (GITHUB, GITLAB, CHECKOUT / "examples/operator/stack.yaml"):
+        versions = re.findall(r'(?:image: python:|python-version: ")(\d+\.\d+)', example.read_text())
+        assert set(versions) == {required}, example
