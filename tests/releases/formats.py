@@ -33,6 +33,7 @@ from valkeyctl.kube.leases.holder import Holder
 from valkeyctl.kube.records import desired_state, status
 from valkeyctl.kube.records.delegation import Delegation, DelegationResult
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state, render_desired_state
+from valkeyctl.kube.records.history import HistoryEntry
 from valkeyctl.kube.records.overrides import Overrides
 from valkeyctl.kube.records.serialization import decode, encode
 from valkeyctl.operations.inputs.props import input_keys
@@ -97,7 +98,7 @@ def _write_status(value: status.InstanceStatus) -> dict[str, str]:
     """Return both ConfigMaps' data after `write_status`, and after `write_<field>` for the fields that it omits."""
     with closing(FakeApi()) as fake:
         api = connect(fake.kubeconfig, None)
-        status.ensure_status(api, "valkey", INSTANCE, "", initial={"history": json.dumps(encode(value.history))})
+        status.ensure_status(api, "valkey", INSTANCE, "", initial={"history": json.dumps(encode(value.shard_ages))})
         status.write_status(api, "valkey", INSTANCE, "", value)
         fake.put(jobs := f"/api/v1/namespaces/valkey/configmaps/{INSTANCE}-backup-status", {})
         for field in fields(value):
@@ -154,6 +155,7 @@ FORMATS = {
     "desired state of a replication group": _desired_state(architecture="failover", shards=1, cluster=None),
     "status": Format(example(status.InstanceStatus), _write_status, lambda data: status.parse_status({"data": data})),
     "overrides": _record(Overrides),
+    "history entry": _record(HistoryEntry),
     "peer status": _peer_messages(PATH, ""),
     "peer Lease exchange": _peer_messages(lease_peers.PATH, lease_peers.TOPIC),
     "primary Lease": Format(

@@ -20,6 +20,8 @@ RECORDED = {file.stem: json.loads(file.read_text()) for file in sorted(FOLDER.gl
 WRITER_KEYS = ("release", "valkeyctl-signature")
 #: By topic, the names that are gone on purpose. Every release reads a state without this input as having no consent.
 REMOVED = {"assignment inputs": {"allow_data_loss"}}
+#: Releases up to 0.9 inferred the last failover from these keys of the status, only to display it. They do without.
+RETIRED = (".history.primaries.", ".history.last_change.")
 
 
 def leaves(value: Any, path: str = "") -> Iterator[str]:
@@ -37,7 +39,8 @@ def leaves(value: Any, path: str = "") -> Iterator[str]:
 def test_sample_is_read_and_written_back_without_loss(version: str, name: str) -> None:
     """Writing it back shows that no key was ignored, and that the old release still finds every key that it knows."""
     sample, current = RECORDED[version]["samples"][name], FORMATS[name]
-    assert set(leaves(sample)) - set(leaves(current.write(current.read(sample)))) == set()
+    kept = {leaf for leaf in leaves(sample) if not leaf.startswith(RETIRED)}
+    assert kept - set(leaves(current.write(current.read(sample)))) == set()
 
 
 @pytest.mark.parametrize("version", [one for one in RECORDED if not is_newer(UPGRADES_FROM, one)])

@@ -49,7 +49,7 @@ enforce_deadline() {
       read -r now _ </proc/uptime
       remaining_cs=$((deadline - ${now%.*}${now#*.}))
       if [ "$remaining_cs" -le 0 ]; then
-        echo "watchdog.sh: killing the server: its write deadline expired because the agent did not extend it" >&2
+        echo "watchdog.sh: killing the server: its write deadline expired; either it is blocked, or its agent is down" >&2
         kill -KILL "$server" 2>/dev/null || :
         return
       fi

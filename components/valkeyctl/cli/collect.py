@@ -10,6 +10,7 @@ from http import HTTPStatus
 from itertools import repeat
 
 from valkeyctl.cli.backups import BackupOverview, backup_overview
+from valkeyctl.cli.history import LastPromotion, last_promotion
 from valkeyctl.cli.manual_changes import WRONG_ENDPOINTS, change_conditions
 from valkeyctl.cli.members import (
     MemberOverview,
@@ -92,9 +93,9 @@ from valkeyctl.kube.records.desired_state import (
     published_release,
     read_desired_state,
 )
+from valkeyctl.kube.records.history import HistoryEntry, parse_history
 from valkeyctl.kube.records.status import (
     InstanceStatus,
-    PrimaryChange,
     parse_status,
     recorded_primary,
     replication_spec,
@@ -133,6 +134,7 @@ class FoundInstance:
     architecture: str
     owner: str
     release: str
+    history: Sequence[HistoryEntry] = ()
 
     @property
     def discovery(self) -> MemberDiscovery:
@@ -182,6 +184,7 @@ def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundIn
     workloads = [item for listed in by_kind for item in listed.result()]
     jobs = {_key(item): item for item in config_maps if item["metadata"]["name"] == job_status_name(_key(item)[1])}
     statuses = {_key(item): parse_status(item, jobs.get(_key(item))) for item in config_maps if _is_status(item)}
+    histories = {_key(item): parse_history(item.get("data") or {}) for item in config_maps if _is_status(item)}
     releases = {_key(item): release for item in config_maps if (release := published_release(item))}
     # A workload's metadata takes precedence. The status ConfigMap covers an instance without workloads.
     objects = {_key(item): item for item in (*filter(_is_status, config_maps), *workloads)}
@@ -190,7 +193,9 @@ def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundIn
         status = statuses.get(key)
         desired = _desired_state(status, [workload for workload in workloads if _key(workload) == key])
         architecture = item["metadata"]["labels"].get(COMPONENT_LABEL) or desired.architecture
-        found.append(FoundInstance(api, *key, status, desired, architecture, owner_of(item), releases.get(key, "")))
+        release = releases.get(key, "")
+        history = histories.get(key, ())
+        found.append(FoundInstance(api, *key, status, desired, architecture, owner_of(item), release, history))
     return found
 
 
@@ -250,7 +255,7 @@ class Overview:
         release: The last release of this project whose rollout completed, or "" if unknown.
         observed_at: The time of the conditions if they come from the status ConfigMap, or "" if they are current.
         failure_by_agent: The failed reconcile was an agent's, not that of `pulumi up`.
-        last_failover: The last failover or switchover that an agent or `pulumi up` recorded.
+        last_failover: The last failover or switchover in the history, unless `members` contradicts it.
         source: The server outside the instance that it replicates, or None.
         backup: The last good backup, or None if the instance has no backups.
         empty_restart: The warning that a shard has restarted without its data, or "".
@@ -277,7 +282,7 @@ class Overview:
     sentinels: Sequence[SentinelOverview] = ()
     observed_at: str = ""
     failure_by_agent: bool = False
-    last_failover: PrimaryChange | None = None
+    last_failover: LastPromotion | None = None
     source: SourceOverview | None = None
     backup: BackupOverview | None = None
     empty_restart: str = ""
@@ -348,7 +353,8 @@ def _overview(found: FoundInstance, transport: str) -> Overview:
     versions = (*result.server_version.split(", "), *(sentinel.version for sentinel in result.sentinels))
     advisories = tuple(advisory_warnings(versions))
     conditions = (*result.conditions, *secrets, *code, *expansion_conditions(discovery))
-    return replace(result, conditions=conditions, advisories=advisories)
+    promotion = last_promotion(found.history, result.members)
+    return replace(result, conditions=conditions, advisories=advisories, last_failover=promotion)
 
 
 def overviews(found: Sequence[FoundInstance], transport: str) -> list[Overview]:
@@ -374,7 +380,6 @@ def _recorded(found: FoundInstance) -> Overview:
         release=found.release,
         observed_at=status.observed_at,
         failure_by_agent=status.failure_details.by_agent,
-        last_failover=status.history.last_change,
         backup=backup_overview(found.api, found.namespace, found.instance, status),
         empty_restart=status.empty_restart_warning,
         lost_writes=status.lost_writes_warning,

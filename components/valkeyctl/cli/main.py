@@ -52,6 +52,7 @@ lazy from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_a
 lazy from valkeyctl.cli.destination import LocalBackups
 lazy from valkeyctl.cli.doctor import Level, diagnose, print_findings
 lazy from valkeyctl.cli.download import download_backup
+lazy from valkeyctl.cli.history import history_as_json, print_history
 lazy from valkeyctl.cli.load.display import print_load
 lazy from valkeyctl.cli.load.rebalance import measure, print_proposal, propose
 lazy from valkeyctl.cli.load.sample import connections
@@ -145,6 +146,24 @@ def status(
         _repeat(lambda: show(api))
     if exit_code:
         raise typer.Exit(exit_code_of(results))
+
+
+@app.command()
+def history(
+    instance: Instance,
+    *,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """List the last 50 failovers and switchovers, and the last 50 updates, restores, overrides and other events."""
+    with _exit_on_error():
+        found = _find_one(instance, namespace, kubeconfig, context)
+    if json_output:
+        typer.echo(json.dumps(history_as_json(found.history), indent=2))
+    else:
+        print_history(found.history, instance)
 
 
 @app.command()

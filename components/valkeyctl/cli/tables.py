@@ -59,9 +59,8 @@ def _show(console: Console, overview: Overview) -> None:
     if is_newer(overview.release, VERSION):
         line.append(f" (update valkeyctl, which is {VERSION})", style="yellow")
     console.print(line)
-    if change := overview.last_failover:
-        text = f"last failover or switchover: {change.time}, {change.old_primary} -> {change.new_primary}"
-        console.print(Text(f"{text} (one of {change.count} observed at that time)" if change.count > 1 else text))
+    if overview.last_failover:
+        console.print(Text(str(overview.last_failover)))
     if overview.source:
         console.print(Text(_source_line(overview.source)))
     if overview.backup:

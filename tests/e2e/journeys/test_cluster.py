@@ -73,7 +73,8 @@ def test_first_up(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     roles = {pod: "primary" if node.is_primary else "replica" for pod, node in nodes.items()}
     assert {member["pod"]: member["role"] for member in status["members"]} == roles
     assert all(0 < member["usedMemory"] < member["maxMemory"] for member in status["members"])
-    assert status["lastFailover"] is None
+    # The creation may switch over to spread the primaries.
+    assert status["lastFailover"] is None or status["lastFailover"]["kind"] == "Switchover"
     assert {"FaultTolerant", "FailoverReady"} <= {condition["type"] for condition in status["conditions"]}
     assert status["backup"]["name"] == "", "neither the first `up` nor a missing schedule takes a backup"
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.unit.agent.fakes import eventually, fake_local, make_environment
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent import data_loss
+from valkeyctl.agent import data_loss, history
 from valkeyctl.agent.recovery import empty_restart
 from valkeyctl.agent.recovery.empty_restart import EMPTIED_INTERVAL_S, EmptyRestartReporter
 from valkeyctl.agent.recovery.lost_writes import ObservedWrite
@@ -67,7 +67,7 @@ def test_only_a_proven_loss_counts(role: str, previous_id: str, first_new_byte: 
 def test_report_returns_during_an_outage_and_arrives_after_it(
     local: Any, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(data_loss, "RETRY_S", 0.05)
+    monkeypatch.setattr(history, "RETRY_S", 0.05)
     fake.fault = lambda method, _path: 403 if method == "PATCH" else None
     data_loss.report_lost_writes(local, "its replica was behind", timeout_s=0.2)
     assert status_of(local).lost_writes is None

@@ -141,7 +141,7 @@ def promotions(silence_s: Silence, *polls: ServerState, group: Mock | None = Non
 
     before, counter = read(), PromotionCounter(silence_s, group)
     for state in polls:
-        counter.on_poll(state)
+        counter.count(state)
     return tuple(round(new - old, 3) for old, new in zip(before, read(), strict=True))
 
 

@@ -20,12 +20,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.records.status import (
-    InstanceStatus,
-    PrimaryChange,
-    PrimaryHistory,
-    read_status,
-    write_observed_status,
-    write_status,
+    ShardAges,
 )
 
 A, B = Container("a", "server"), Container("b", "agent")
@@ -159,24 +154,7 @@ def test_report_omits_literal_variables_and_finds_every_secret() -> None:
     assert redact("on hunter2-long hunter2", ["hunter2", "hunter2-long", "on"]) == f"on {REDACTED} {REDACTED}"
 
 
-def test_last_failover_is_recorded_across_a_time_without_primary(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    def observe(time: str, **primaries: str) -> PrimaryChange | None:
-        monkeypatch.setattr("valkeyctl.kube.records.status.timestamp", lambda: time)
-        status = InstanceStatus("Ready", primaries=primaries, formed=True, observed_at="an earlier update")
-        write_observed_status(api, "valkey", "sessions", status)
-        stored = read_status(api, "valkey", "sessions")
-        assert stored is not None
-        return stored.history.last_change
-
-    write_status(api, "valkey", "sessions", "owner", InstanceStatus("Ready", primaries={"s0": "a"}, formed=True))
-    assert observe("1", s0="a", s1="c") is None
-    assert observe("2", s1="c") is None
-    assert observe("3", s0="b", s1="c") == PrimaryChange("3", "a", "b")
-    assert observe("4", s0="b", s1="c") == PrimaryChange("3", "a", "b")
-    assert observe("5", s0="a", s1="d") == PrimaryChange("5", "b", "a", count=2), "their order is unknown"
-
-
-def test_history_keeps_the_age_of_a_shard_until_it_is_removed() -> None:
-    both = PrimaryHistory().after({"s0": "a"}, "1", is_ready=True).after({"s0": "b", "s1": "c"}, "2", is_ready=True)
+def test_status_keeps_the_age_of_a_shard_until_it_is_removed() -> None:
+    both = ShardAges().after({"s0": "a"}, "1", is_ready=True).after({"s0": "b", "s1": "c"}, "2", is_ready=True)
     assert both.after({"s1": "c"}, "3", is_ready=False).since == {"s0": "1", "s1": "2"}
     assert both.after({"s0": "a"}, "3", is_ready=True).since == {"s0": "1"}

@@ -8,10 +8,13 @@ none of this, because its write deadline expires.
 import time
 from abc import ABC, abstractmethod
 
-from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember, PodEvents
+from valkeyctl.agent import history
+from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember
+from valkeyctl.agent.server.monitor import REPLY_TIMEOUT_S
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.records.history import EntryKind
 
 FAST_CHECK_S, SLOW_CHECK_S = 0.1, 1.0
 """Seconds between checks of a blocked primary: at first, and once it has been blocked for `BACKOFF_AFTER_S`."""
@@ -27,7 +30,6 @@ class BlockedPrimaryFence(ABC):
     def __init__(self, local: LocalMember) -> None:
         self._local = local
         self._monitor = local.monitor
-        self._events = PodEvents(local, SOURCE)
 
     def run(self, worker: Worker) -> None:
         """Check the server while it is a blocked primary, until the agent stops."""
@@ -63,16 +65,24 @@ class BlockedPrimaryFence(ABC):
         if has_responded:
             return 0.0
         if successor is not None:
-            self._kill(successor)
+            self._kill(blocked, successor)
         return SLOW_CHECK_S
 
-    def _kill(self, successor: Member) -> None:
+    def _kill(self, blocked: ServerState, successor: Member) -> None:
         try:
             self._local.kill_switch.kill_server()
         except OSError as error:
             self._local.log.warning(SOURCE, f"cannot kill the blocked primary, which may be shutting down: {error}")
             return
-        self._events.warn(
-            "PrimaryBlocked",
-            f"killing the primary: it does not respond and is being replaced, and {successor} has its data",
-        )
+        report_kill(self._local, blocked, f"it was being replaced, and {successor} has its data")
+
+
+def report_kill(local: LocalMember, blocked: ServerState, reason: str) -> None:
+    """Log and record that `watchdog.sh` has killed the primary, whose last poll was `blocked`. Does not block."""
+    silent_s = time.monotonic() - blocked.since + REPLY_TIMEOUT_S
+    message = (
+        f"killed the primary {local.environment.pod} (exit code 137), which had not responded for {silent_s:.0f} s, "
+        f"as during a slow command or script: {reason}"
+    )
+    local.log.warning(SOURCE, message)
+    history.record(local, EntryKind.PRIMARY_BLOCKED, message)

@@ -6,6 +6,7 @@ Such a server replies MISCONF to writes, but keeps responding, so neither the cl
 import math
 from typing import Protocol
 
+from valkeyctl.agent import history
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S
 from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SwitchoverRequest
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember, PodEvents
@@ -20,6 +21,7 @@ from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import CLOCK, Clock
+from valkeyctl.kube.records.history import EntryKind
 
 MIN_INTERVAL_S = 300.0
 """Minimum seconds between two such switchovers from one member.
@@ -72,6 +74,7 @@ class DiskSwitchover:
         elif self._switch_over(state):
             self._due_at = self._clock.now() + MIN_INTERVAL_S
             PodEvents(self._local, SOURCE).warn("DiskSwitchover", f"gave up the primary role: {error}")
+            history.record(self._local, EntryKind.SWITCHOVER_REQUESTED, f"the primary rejected writes: {error}")
         else:
             self._due_at = self._clock.now() + RETRY_S
 

@@ -1,13 +1,13 @@
 """Detection of failovers and switchovers from the polls of the local server.
 
-The cluster bus, the Sentinels, the HA loop and `pulumi up` can all promote a replica. Only the promoted server sees
-every case, so its agent counts the promotion, and the sum over an instance counts each one once.
+The agent of the promoted server counts the promotion, so the sum over an instance counts each one once.
 """
 
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from valkeyctl.agent import counters
 from valkeyctl.agent.peers.group import ReplicationGroup
@@ -33,8 +33,16 @@ def bus_silence_s(state: ServerState) -> float:
     return age_s if sent_ms and age_s > PONG_OVERDUE_S else 0.0
 
 
+@dataclass(frozen=True)
+class CountedPromotion:
+    """A promotion of the local server, `since_contact_s` seconds after its last contact with the former primary."""
+
+    primary_failed: bool
+    since_contact_s: float
+
+
 class PromotionCounter:
-    """A listener of the monitor that counts the promotions of the local server. Durations are accurate to one poll.
+    """The counter of the promotions of the local server. Durations are accurate to one poll.
 
     A server that has not been linked to a primary since it started replaces none, so its promotion is not counted.
     The switchover of a replication group also breaks the link, so `group` is queried for the cause.
@@ -49,20 +57,22 @@ class PromotionCounter:
         self._primary_failed = False
         self._fence_check: threading.Thread | None = None
 
-    def on_poll(self, state: ServerState) -> None:
-        """Process a poll of the local server."""
+    def count(self, state: ServerState) -> CountedPromotion | None:
+        """Process a poll of the local server, and return the promotion that it shows, if any."""
         if not state.serving:
-            return
+            return None
         if (run_id := state.run_id) != self._run_id:
             self._run_id = run_id
             self._contact_at = None
         if state.is_replica:
             self._track_primary(state)
-        elif self._contact_at is not None:
-            # `CLUSTER RESET` also makes a replica a primary, but of no cluster.
-            if not state.not_ready_reason:
-                self._count(state.at - self._contact_at)
-            self._contact_at = None
+            return None
+        contact_at = self._contact_at
+        self._contact_at = None
+        # `CLUSTER RESET` also makes a replica a primary, but of no cluster.
+        if contact_at is None or state.not_ready_reason:
+            return None
+        return self._count(state.at - contact_at)
 
     def _track_primary(self, state: ServerState) -> None:
         was_up, self._link_up = self._link_up, state.link_up
@@ -81,7 +91,7 @@ class PromotionCounter:
         with suppress(OSError, MalformedReplyError), group.connect_to_upstream() as link:
             self._primary_failed = not replication_info(link).is_fenced
 
-    def _count(self, since_contact_s: float) -> None:
+    def _count(self, since_contact_s: float) -> CountedPromotion:
         if self._fence_check is not None:
             self._fence_check.join(FENCE_CHECK_S)
         if self._primary_failed:
@@ -89,3 +99,4 @@ class PromotionCounter:
             counters.FAILOVERS.inc()
         else:
             counters.SWITCHOVERS.inc()
+        return CountedPromotion(self._primary_failed, since_contact_s)

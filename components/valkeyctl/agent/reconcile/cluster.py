@@ -7,6 +7,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
+from valkeyctl.agent import history
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
 from valkeyctl.agent.reconcile.lock import Outcome, ReconcileContext, ReconcileResult
@@ -29,6 +30,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredCluster
+from valkeyctl.kube.records.history import EntryKind
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 
 CLUSTER_TIMEOUT_S = 90.0
@@ -143,7 +145,9 @@ class MajorityGuard:
         if not self._check.admit_promotion(targets[0], time.monotonic()):
             return ReconcileResult(Outcome.POSTPONED, f"{targets[0]} was chosen {MAX_PROMOTIONS} times recently")
         domain, count = placement.critical_domains([Member(*primary) for primary in roles.primaries.items()])[0]
-        reporter.announce(f"switching over to {targets[0]}: {domain} has {count} of {len(roles.primaries)} primaries")
+        reason = f"switching over to {targets[0]}: {domain} has {count} of {len(roles.primaries)} primaries"
+        reporter.announce(reason)
+        history.record(reporter.context.local, EntryKind.SWITCHOVER_REQUESTED, reason)
         return self._switch_over(targets[0])
 
     def _obstacle(self, target: Member, view: ClusterView, pods: Sequence[PodState]) -> str:

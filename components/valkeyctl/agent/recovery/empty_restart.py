@@ -148,7 +148,7 @@ def _had_keys(status: InstanceStatus, shard: int, before: float) -> bool:
         return False
     if (last := status.last_backup) and last.keys and last.timestamp < before and shard < last.shards:
         return True
-    formed_at = time.time() - age_s(status.history.since.get(f"s{shard}"))
+    formed_at = time.time() - age_s(status.shard_ages.since.get(f"s{shard}"))
     return formed_at < before - MAX_CLOCK_SKEW_S and status.source is None  # A standby copies its source again.
 
 

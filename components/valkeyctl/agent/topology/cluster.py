@@ -10,10 +10,11 @@ from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.failover.disk import DiskSwitchover
+from valkeyctl.agent.failover.promotions import PromotionRecorder
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.metrics.promotions import PromotionCounter, bus_silence_s
+from valkeyctl.agent.metrics.promotions import bus_silence_s
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
@@ -84,7 +85,7 @@ class ClusterAgent:
             self._takeover.on_poll,
             self._busy.on_poll,
             self._update_peer_addresses,
-            PromotionCounter(bus_silence_s).on_poll,
+            PromotionRecorder(local, bus_silence_s).on_poll,
         ]
         # Seed the peer addresses from the previous server's nodes.conf.
         self.peers.update_from_node_table(local.files.node_table())

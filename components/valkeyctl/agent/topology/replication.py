@@ -7,11 +7,11 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover import delegated
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.disk import DiskSwitchover
+from valkeyctl.agent.failover.promotions import PromotionRecorder
 from valkeyctl.agent.http import Route
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.metrics.promotions import PromotionCounter
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.dns import write_hosts
@@ -104,7 +104,7 @@ class ReplicationAgent:
             self._status.record_poll,
             self._busy.on_poll,
             group.on_poll,
-            PromotionCounter(self.mode.primary_silence_s, group).on_poll,
+            PromotionRecorder(local, self.mode.primary_silence_s, group).on_poll,
             self.mode.on_poll,
         ]
         if (file := environment.hosts_file) is not None:

@@ -16,7 +16,7 @@ from enum import StrEnum
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import path_of, timestamp
+from valkeyctl.kube.api.objects import Object, path_of, timestamp
 from valkeyctl.kube.events import NORMAL, WARNING, record_event
 from valkeyctl.kube.labels import status_name
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
@@ -35,7 +35,8 @@ class EntryKind(StrEnum):
 
     FAILOVER = "Failover"
     SWITCHOVER = "Switchover"
-    SERVER_KILLED = "ServerKilled"
+    SWITCHOVER_REQUESTED = "SwitchoverRequested"
+    PRIMARY_BLOCKED = "PrimaryBlocked"
     WRITES_LOST = "WritesLost"
     REPLACEMENT = "Replacement"
     UPDATE = "Update"
@@ -43,7 +44,7 @@ class EntryKind(StrEnum):
     OVERRIDE = "Override"
 
 
-_WARNINGS = (EntryKind.FAILOVER, EntryKind.SERVER_KILLED, EntryKind.WRITES_LOST)
+_WARNINGS = (EntryKind.FAILOVER, EntryKind.PRIMARY_BLOCKED, EntryKind.WRITES_LOST)
 
 
 @dataclass(frozen=True)
@@ -63,7 +64,7 @@ class HistoryEntry:
         message: What was done, such as "restored 1,200 keys from backup 20261130T030000Z". For a promotion, its cause.
         author: The user or process that did it, such as "up of acme/valkey/prod" or "agent cache-s0-1".
         promotion: The change of the primary, for a failover or switchover.
-        time: When it happened, in RFC 3339 format.
+        time: When it happened, in RFC 3339 format and UTC.
     """
 
     kind: EntryKind
@@ -73,8 +74,8 @@ class HistoryEntry:
     time: str = field(default_factory=lambda: timestamp(microseconds=True))
 
     def __post_init__(self) -> None:
-        if self.at.tzinfo is None:
-            raise ValueError("the time has no UTC offset")
+        if self.at.utcoffset() != datetime.timedelta(0):
+            raise ValueError("the time is not in UTC")
 
     @property
     def at(self) -> datetime.datetime:
@@ -90,24 +91,24 @@ class HistoryEntry:
         return one_line(text, 2 * _MAX_MESSAGE_LENGTH)
 
 
-def append_history(api: Api, namespace: str, instance: str, entry: HistoryEntry) -> None:
+def append_history(api: Api, namespace: str, instance: str, entry: HistoryEntry, *, pod: Object | None = None) -> None:
     """Store an entry, create its Event, and remove the oldest entries beyond `MAX_ENTRIES`.
 
-    A repetition with the same entry stores it only once. It needs `patch` on the status ConfigMap and `create` on
-    Events. Raises KubeError only if the entry may not have been stored: ApiNotFoundError if there is no status.
+    The Event is on `pod`, or else on the status ConfigMap. A repetition stores the same entry only once.
+    Raises KubeError only if the entry may not have been stored: ApiNotFoundError if there is no status.
     """
     message = one_line(entry.message, _MAX_MESSAGE_LENGTH)
     entry = replace(entry, message=message, author=one_line(entry.author, _MAX_AUTHOR_LENGTH))
     document = json.dumps(encode(entry), sort_keys=True)
     prefix = _PROMOTION_PREFIX if entry.promotion else _OTHER_PREFIX
     digest = hashlib.sha256(document.encode()).hexdigest()[:8]
-    key = f"{prefix}{entry.at.astimezone(datetime.UTC):%Y%m%dT%H%M%S.%f}.{digest}"
+    key = f"{prefix}{entry.at:%Y%m%dT%H%M%S.%f}.{digest}"
     path = path_of("v1", "configmaps", namespace, status_name(instance))
     status = api.merge(path, {"data": {key: document}})
     with suppress(KubeError):
         record_event(
             api,
-            {**status, "apiVersion": "v1", "kind": "ConfigMap"},
+            {**(pod or status), "apiVersion": "v1", "kind": "Pod" if pod else "ConfigMap"},
             kind=WARNING if entry.kind in _WARNINGS else NORMAL,
             reason=entry.kind.value,
             message=f"{entry.description} ({entry.author})" if entry.author else entry.description,

@@ -46,6 +46,8 @@ from valkeyctl.kube.records.source import SourceRecord
 _MAX_STEPS_KEPT = 100
 #: Each shard has its own key, so that the agents do not overwrite each other.
 _CONTENTS_KEY = re.compile(r"contents\.s([0-9]+)")
+#: The name is from earlier releases. The entries of the history have keys of their own; see `history`.
+_SHARD_AGES_KEY = "history"
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.
 ORIGINAL_STATUS: Mapping[str, str] = {"original": "true"}
 #: The keys that the Jobs report in their own ConfigMap.
@@ -66,42 +68,15 @@ class FailureDetails:
 
 
 @dataclass(frozen=True)
-class PrimaryChange:
-    """A failover or switchover between two Pods. `time` is when it was observed, in RFC 3339 format.
+class ShardAges:
+    """When each shard first had a primary, in RFC 3339 format. A shard cannot have had data before that."""
 
-    `count` is the number of shards whose primary had changed in that observation. Their order is unknown.
-    """
-
-    time: str
-    old_primary: str
-    new_primary: str
-    count: int = 1
-
-
-@dataclass(frozen=True)
-class PrimaryHistory:
-    """The last known primary Pod of each shard, also of one that has none now, and the last change of a primary.
-
-    `since` is when each shard first had a primary, in RFC 3339 format. A shard cannot have had data before that.
-    """
-
-    primaries: Mapping[str, str] = field(default_factory=dict[str, str])
-    last_change: PrimaryChange | None = None
     since: Mapping[str, str] = field(default_factory=dict[str, str])
 
-    def after(self, primaries: Mapping[str, str], observed_at: str, *, is_ready: bool) -> PrimaryHistory:
-        """Return the history after an observation of `primaries`. A Ready instance has no other shards."""
-        observed = {shard: pod for shard, pod in primaries.items() if pod}
-        changes = [
-            PrimaryChange(observed_at, self.primaries[shard], pod)
-            for shard, pod in observed.items()
-            if self.primaries.get(shard, pod) != pod
-        ]
-        last_change = replace(changes[0], count=len(changes)) if changes else self.last_change
-        since = {shard: self.since.get(shard, observed_at) for shard in observed}
-        return PrimaryHistory(
-            {**self.primaries, **observed}, last_change, since if is_ready else {**self.since, **since}
-        )
+    def after(self, primaries: Mapping[str, str], observed_at: str, *, is_ready: bool) -> ShardAges:
+        """Return the record after an observation of `primaries`. A Ready instance has no other shards."""
+        since = {shard: self.since.get(shard, observed_at) for shard, pod in primaries.items() if pod}
+        return ShardAges(since if is_ready else {**self.since, **since})
 
 
 @dataclass(frozen=True)
@@ -166,7 +141,7 @@ class InstanceStatus:
         shards: The cluster's shard count after the last successful `pulumi up`, or 0 if unknown.
         desired: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
-        history: The stored history of primaries. Writes derive it from `primaries`, and ignore this field.
+        shard_ages: The stored ages of the shards. Writes derive them from `primaries`, and ignore this field.
         bootstrap: The progress of the bootstrap, or None if there was none. See `write_bootstrap`.
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
         original: The status is older than all Pods and volumes of the instance. What it does not record has not
@@ -206,7 +181,7 @@ class InstanceStatus:
     observed_at: str = ""
     observer: str = ""
     owner: str = ""
-    history: PrimaryHistory = field(default=PrimaryHistory(), compare=False)
+    shard_ages: ShardAges = field(default=ShardAges(), compare=False)
     last_backup: LastBackup | None = field(default=None, compare=False)
     held_backups: tuple[str, ...] = field(default=(), compare=False)
     last_verification: BackupEvent | None = field(default=None, compare=False)
@@ -292,7 +267,7 @@ def write_finished(api: Api, namespace: str, instance: str) -> None:
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:
     """Write the whole status, removing the keys of unset fields. Idempotent. Raises KubeError if a request fails."""
     labels = instance_labels(instance, status.desired.architecture if status.desired else None)
-    data = render_status(status) | _history(api, namespace, instance, status)
+    data = render_status(status) | _shard_ages(api, namespace, instance, status)
     upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data)
 
 
@@ -326,18 +301,22 @@ def write_observed_status(api: Api, namespace: str, instance: str, status: Insta
     }
     if not status.formed:
         data.pop("formed")
-    api.merge(_path(namespace, instance), {"data": data | _history(api, namespace, instance, status)})
+    api.merge(_path(namespace, instance), {"data": data | _shard_ages(api, namespace, instance, status)})
 
 
-def _history(api: Api, namespace: str, instance: str, status: InstanceStatus) -> dict[str, str]:
-    """Return the ConfigMap data that adds the primaries of `status` to the stored history. Raises KubeError."""
-    # While an instance forms, every server starts as a primary, and changes of role are not failovers.
+def _shard_ages(api: Api, namespace: str, instance: str, status: InstanceStatus) -> dict[str, str]:
+    """Return the ConfigMap data that adds the shards of `status` to the stored `ShardAges`. Raises KubeError."""
     if not status.formed or not status.primaries:
         return {}
     stored = api.find(_path(namespace, instance))
-    history = PrimaryHistory() if stored is None else parse_status(stored).history
+    ages = ShardAges() if stored is None else parse_status(stored).shard_ages
     # Not `observed_at`: during an update, that is still the time of the previous conditions.
-    return {"history": _json(history.after(status.primaries, timestamp(), is_ready=status.phase == Phase.READY))}
+    return {_SHARD_AGES_KEY: _json(ages.after(status.primaries, timestamp(), is_ready=status.phase == Phase.READY))}
+
+
+def write_primaries(api: Api, namespace: str, instance: str, primaries: Mapping[str, str]) -> None:
+    """Record the primary's Pod of each shard after a switchover. Idempotent. Raises like `write_empty`."""
+    api.merge(_path(namespace, instance), {"data": {"primaries": _json(primaries)}})
 
 
 def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None:
@@ -535,7 +514,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         desired=_load(data, "declared", DesiredState),
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
-        history=_load(data, "history", PrimaryHistory) or PrimaryHistory(),
+        shard_ages=_load(data, _SHARD_AGES_KEY, ShardAges) or ShardAges(),
         bootstrap=bootstrap and bootstrap.with_progress(_load(reported, "bootstrap", BootstrapRecord)),
         last_backup=_load(data, "lastBackup", LastBackup),
         held_backups=_load(data, "heldBackups", tuple[str, ...]) or (),

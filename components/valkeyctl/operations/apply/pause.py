@@ -8,6 +8,7 @@ from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
+from valkeyctl.kube.records.history import EntryKind
 from valkeyctl.kube.records.status import (
     FailureDetails,
     InstanceStatus,
@@ -64,6 +65,7 @@ def complete_pause(topology: Topology, context: UpdateContext) -> dict[str, Any]
         with suppress(KubeError):  # A failed status write must not hide the original error.
             write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failed_process=status.observer))
         recorder.phase(str(Phase.DEGRADED), error.problem, warning=True)
+        context.reporter.record_history(EntryKind.UPDATE, f"failed: {error.problem}")
         raise
     keep_bootstrap_progress(api, ref.namespace, ref.instance)
     release = publish(topology.desired, api, formed=context.formed, rolled_out=True)
@@ -71,6 +73,7 @@ def complete_pause(topology: Topology, context: UpdateContext) -> dict[str, Any]
     condition = paused_condition(())
     write(replace(status, phase=str(Phase.PAUSED), conditions=(condition,), finished=True, observed_at=""))
     recorder.phase(str(Phase.PAUSED), condition.message, warning=False)
+    context.reporter.record_history(EntryKind.UPDATE, f"{Phase.PAUSED}: all Pods have stopped")
     context.engine.info(f"{Phase.PAUSED}: all Pods have stopped")
     secret_distribution.write(topology.desired, api, context.engine)
     return {

@@ -26,6 +26,7 @@ from valkeyctl.kube.leases.reconcile import Lease
 from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.history import EntryKind, HistoryEntry, append_history
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_status
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import InstanceRef
@@ -271,6 +272,7 @@ class ProgressReporter:
     status: InstanceStatus = field(default_factory=lambda: InstanceStatus(str(Phase.INITIALIZING)))
     phases: PhaseLog = field(default_factory=PhaseLog)
     _last_progress: str = ""
+    _phase_lines: list[str] = field(default_factory=list[str])
 
     @property
     def observer(self) -> str:
@@ -337,6 +339,7 @@ class ProgressReporter:
 
     def _log_phases(self, *, rollout_continues: bool = False) -> None:
         for line in self.phases.close(rollout_continues=rollout_continues):
+            self._phase_lines.append(line)
             self.engine.info(line)
 
     def record_health(self, health: Health) -> None:
@@ -365,7 +368,15 @@ class ProgressReporter:
         shards = self.status.desired.shards if self.status.desired else 0
         self.write(replace(self.status, formed=True, finished=True, shards=shards))
         self.recorder.phase(str(health.phase), f"{summary} (Valkey {health.server_version})", warning=False)
+        self.record_history(EntryKind.UPDATE, "; ".join((f"{health.phase}: {summary}", *self._phase_lines)))
         self.engine.info(f"{health.phase}: {summary}")
+
+    def record_history(self, kind: EntryKind, message: str) -> None:
+        """Add an entry to the instance's history. A failure is only reported: it must not stop the update."""
+        try:
+            append_history(self.api, self.ref.namespace, self.ref.instance, HistoryEntry(kind, message, self.observer))
+        except KubeError as error:
+            self.engine.progress(f"cannot write the history: {error}")
 
     def fail(self, error: ValkeyctlError, phase: Phase, pods: Sequence[PodState], risk: str = "") -> ValkeyctlError:
         """Record a failure in the status and in an Event, and return the error to show to the user.
@@ -394,6 +405,7 @@ class ProgressReporter:
             )
         )
         self.recorder.phase(str(final_phase), failure.problem, warning=True)
+        self.record_history(EntryKind.UPDATE, f"failed: {failure.problem}")
         if isinstance(error, LeaseHeldError | ReconcileInterruptedError):
             return error
         # "is Failed" would suggest an outage, although only the update of a healthy instance has stopped.

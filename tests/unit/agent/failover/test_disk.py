@@ -31,6 +31,7 @@ class Shard:
         monkeypatch.setattr(disk, "surviving_hosts", self.surviving)
         monkeypatch.setattr(disk, "other_members", Mock())
         monkeypatch.setattr(disk, "PodEvents", Mock())
+        monkeypatch.setattr(disk, "history", Mock())
         self.contacted: set[str] = set()
         self._now = 0.0
         self._offered: set[str] = set()

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from valkeyctl.agent import http
 from valkeyctl.agent.failover.base import FailoverMode, StartAs
+from valkeyctl.agent.failover.blocked import report_kill
 from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController
 from valkeyctl.agent.failover.lease.fencing import BootClock, PersistentState, Timing, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
@@ -72,10 +73,20 @@ class LeaseFailover(FailoverMode):
 
     def on_poll(self, state: ServerState) -> None:
         """Wake the HA loop if the server's phase, role or replication link changed."""
+        self._report_watchdog_kill(state)
         role = (state.phase, state.is_replica, state.link_up)
         if role != self._role:
             self._role = role
             self._wake.set()
+
+    def _report_watchdog_kill(self, state: ServerState) -> None:
+        """Report a blocked primary that has exited after its write deadline, at which `watchdog.sh` kills it."""
+        previous = self._monitor.state
+        until = self._controller.fence.until
+        has_exited = previous.phase is ServerPhase.UNRESPONSIVE and state.phase is ServerPhase.DOWN
+        # The file has the deadline in hundredths of a second, rounded down.
+        if has_exited and until is not None and boot_time() >= until - 0.01:
+            report_kill(self._local, previous, "it could not be demoted before its primary Lease expired")
 
     @property
     def is_primary(self) -> bool:

@@ -25,6 +25,7 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import History
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.history import EntryKind
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout, write_lockout
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
@@ -268,7 +269,9 @@ class BootstrapPhase:
         selected = "" if record.backup in record.origin else f"{record.backup}, "
         amount = f"{pluralize(record.keys, 'key')} from " if record.keys else ""
         previous = f"; backup {record.safety_backup} has the previous data" if record.safety_backup else ""
-        self.context.log(f"restored {amount}{record.origin} ({selected}{when}){previous}")
+        message = f"restored {amount}{record.origin} ({selected}{when}){previous}"
+        self.context.log(message)
+        self.context.reporter.record_history(EntryKind.RESTORE, message)
         for warning in record.warnings:
             self.context.warn(warning)
 
