@@ -34,6 +34,8 @@ NAMESPACE = "/api/v1/namespaces/valkey"
 STATUS = f"{NAMESPACE}/configmaps/sessions-status"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 SECRET = f"{NAMESPACE}/secrets/sessions-auth"
+DELETED_WORKLOAD = {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "s", "uid": "gone", "controller": True}
+CLUSTER_SCOPED = {"apiVersion": "example.test/v1", "kind": "Database", "name": "orders", "uid": "database"}
 
 
 FULL = InstanceStatus(
@@ -309,7 +311,7 @@ def test_renamed_stack_adopts_its_namespace(api: Api, fake: FakeApi) -> None:
 
 
 def test_contents_exclude_default_controlled_and_terminating_objects(api: Api, fake: FakeApi) -> None:
-    controlled = {"metadata": {"ownerReferences": [{"kind": "StatefulSet", "name": "s", "controller": True}]}}
+    controlled = {"metadata": {"ownerReferences": [DELETED_WORKLOAD]}}
     for path, body in {
         "configmaps/kube-root-ca.crt": {},
         "configmaps/istio-ca-root-cert": {},
@@ -330,6 +332,29 @@ def test_contents_exclude_default_controlled_and_terminating_objects(api: Api, f
         "PersistentVolumeClaim kept",
         "ServiceAccount app",
     ]
+
+
+@pytest.mark.parametrize(
+    "owners",
+    [
+        pytest.param([CLUSTER_SCOPED], id="cluster-scoped"),
+        pytest.param([{**CLUSTER_SCOPED, "kind": "StatefulSet"}], id="with the name of a built-in kind"),
+        pytest.param([DELETED_WORKLOAD, CLUSTER_SCOPED], id="one of two"),
+        pytest.param([{"apiVersion": "v1", "kind": "ServiceAccount", "name": "default"}], id="a default object"),
+        pytest.param([{**DELETED_WORKLOAD, "uid": "orphaning"}], id="deleted without its dependents"),
+    ],
+)
+def test_owned_namespace_is_kept_for_an_object_whose_owner_is_not_counted(
+    api: Api, fake: FakeApi, owners: list[dict[str, Any]]
+) -> None:
+    fake.put(NAMESPACE, owned(OWNER))
+    account = fake.put(f"{NAMESPACE}/serviceaccounts/default", {})
+    orphaning = terminating({"metadata": {"uid": "orphaning", "finalizers": ["orphan"]}})
+    fake.put("/apis/apps/v1/namespaces/valkey/statefulsets/s", orphaning)
+    references = [{"uid": account["metadata"]["uid"], **reference} for reference in owners]
+    fake.put(f"{NAMESPACE}/persistentvolumeclaims/theirs", {"metadata": {"ownerReferences": references}})
+    assert "PersistentVolumeClaim theirs" in delete_namespace(api, "valkey", OWNER, SILENT)
+    assert NAMESPACE in fake.objects
 
 
 def test_owned_namespace_with_only_runtime_objects_is_deleted(api: Api, fake: FakeApi) -> None:

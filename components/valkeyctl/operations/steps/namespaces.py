@@ -1,6 +1,6 @@
 """Creation and deletion of Namespaces, and the search for instances that a stack no longer declares."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from valkeyctl.dataplane.model import join_names, pluralize
@@ -141,13 +141,15 @@ def _wait_gone(api: Api, name: str, wait_s: float, operation: Operation) -> str:
 
 
 def contents(api: Api, namespace: str, owner: str) -> list[str]:
-    """Return "kind name" for each object in the namespace, except controller-created and transient objects.
+    """Return "kind name" for each object that only the deletion of the namespace would remove.
+
+    An object with dependents stands for them.
 
     Raises ApiForbiddenError or ApiGroupUnavailableError if a kind cannot be listed, because the namespace then cannot
     be shown to be empty.
     """
 
-    def listed(kind: tuple[str, str, str]) -> list[str]:
+    def listed(kind: tuple[str, str, str]) -> list[tuple[str, Object]]:
         version, plural, name = kind
         try:
             items = api.items(path_of(version, plural, namespace), metadata_only=True)
@@ -155,20 +157,45 @@ def contents(api: Api, namespace: str, owner: str) -> list[str]:
             if isinstance(error, ApiNotFoundError) or error.status == 405:
                 return []
             raise
-        return [f"{name} {item['metadata']['name']}" for item in items if _blocks_deletion(name, item, owner)]
+        return [(name, item) for item in items]
 
+    kinds = _namespaced_kinds(api)
     with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
-        found = list(pool.map(listed, _namespaced_kinds(api)))
-    return sorted({entry for entries in found for entry in entries})
+        found = [entry for entries in pool.map(listed, kinds) for entry in entries]
+    listed_kinds = {(_group_of(version), name) for version, _, name in kinds}
+    blockers = _blockers(found, listed_kinds, owner)
+    return sorted({f"{kind} {item['metadata']['name']}" for kind, item in blockers})
 
 
-def _blocks_deletion(kind: str, item: Object, owner: str) -> bool:
-    metadata = item["metadata"]
-    if (kind, metadata["name"]) in _IGNORED or terminating(item):
-        return False
-    # A dependent is garbage-collected with its owner, and the owner is counted instead. This holds for PVCs too: a
-    # retained PVC has no owner reference to its StatefulSet.
-    return not metadata.get("ownerReferences") and not _is_transient(kind, item, owner)
+def _blockers(
+    found: Sequence[tuple[str, Object]], listed_kinds: Collection[tuple[str, str]], owner: str
+) -> Iterator[tuple[str, Object]]:
+    """Yield the objects, each with its kind, that keep a namespace with `found` from being deleted. Pure.
+
+    A dependent is skipped if each of its owners is counted itself, or is about to be removed and takes the dependent
+    with it. That is not known of an owner whose kind is not among the `listed_kinds`, such as a cluster-scoped one. It
+    does not hold for a default object of the namespace, or for an owner that is deleted with `--cascade=orphan`.
+    """
+    keeps_dependents = {
+        item["metadata"]["uid"]
+        for kind, item in found
+        if (kind, item["metadata"]["name"]) in _IGNORED or "orphan" in (item["metadata"].get("finalizers") or ())
+    }
+
+    def is_accounted_for(reference: Object) -> bool:
+        kind = (_group_of(reference["apiVersion"]), reference["kind"])
+        return kind in listed_kinds and reference["uid"] not in keeps_dependents
+
+    for kind, item in found:
+        if (kind, item["metadata"]["name"]) in _IGNORED or terminating(item) or _is_transient(kind, item, owner):
+            continue
+        references: list[Object] = item["metadata"].get("ownerReferences") or []
+        if not references or not all(map(is_accounted_for, references)):
+            yield kind, item
+
+
+def _group_of(api_version: str) -> str:
+    return api_version.rpartition("/")[0]
 
 
 def _namespaced_kinds(api: Api) -> list[tuple[str, str, str]]:
