@@ -1,5 +1,7 @@
 """The permissions of a spec's users on real servers, compared with what the validation and the policy pack expect."""
 
+import json
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -186,3 +188,32 @@ def test_documented_monitoring_user_reads_statistics_and_slow_commands_only(serv
     assert not server.load(rules_of({**entry, "permissions": "+config|get|maxclients"}))
     assert server.load(rules_of({**entry, "permissions": "+config|get"}))
     assert "replication-password" in server.run("CONFIG", "GET", "primaryauth", user=APP)
+
+
+def corrections_of_default(entry: dict[str, Any]) -> list[str]:
+    """Return the rules of `default` for each line that the refusal of its `entry` offers."""
+    with pytest.raises(ValidationError) as raised:
+        User.model_validate({**entry, "name": acl.DEFAULT})
+    offered = re.findall(r'permissions: (".*")', raised.value.errors()[0]["msg"])
+    users = (User.model_validate({**entry, "name": acl.DEFAULT, "permissions": json.loads(one)}) for one in offered)
+    return [user_specs("sessions", [user])[0].rules for user in users]
+
+
+@pytest.mark.parametrize("permissions", ["+PING", "+get ~public:*", "-@all +@read %R~a &news", "(+get ~a)"])
+def test_corrected_permissions_of_default_mean_what_they_mean_in_an_acl_file(server: Server, permissions: str) -> None:
+    assert server.load(permissions)
+    expected = server.run("ACL", "GETUSER", APP)
+    exact, _ = corrections_of_default({"nopass": True, "permissions": permissions})
+    assert server.load(exact)
+    assert server.run("ACL", "GETUSER", APP) == expected
+    assert not server.allows("FLUSHALL")
+    assert not server.allows("GET", "private")
+
+
+def test_default_that_adds_a_command_keeps_its_access_and_its_denials(server: Server) -> None:
+    _, extended = corrections_of_default({"commands": {"deny": ["flushall"]}, "permissions": "+config|get"})
+    assert server.load(extended)
+    for command in (("CONFIG", "GET", "hz"), ("SET", "a", "b"), ("PUBLISH", "news", "a"), ("ROLE",)):
+        assert server.allows(*command), command
+    for command in (("FLUSHALL",), ("CONFIG", "SET", "hz", "1"), FORGE):
+        assert not server.allows(*command), command

@@ -1,8 +1,10 @@
 """The spec keys `users` and `connectionSecret`: their validation, and their translation into rules and records."""
 
+import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
 from typing import Annotated
 
 from pydantic import Field
@@ -11,7 +13,7 @@ from valkeyctl.dataplane.auth.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINE
 from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem, word_problem
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 
-from ..config.acl_rules import CONFIG_GET, PUBLISH, hello_problem, parse_selectors
+from ..config.acl_rules import CONFIG_GET, PUBLISH, RESETS, Part, grants_access, hello_problem, parse_selectors
 from ..names import namespace_problem, user_connection_secret_name
 from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKey, SecretKeyName, checked, matching, unique
 
@@ -125,7 +127,8 @@ class User(Model):
     permissions: Annotated[str, checked(lambda value: rules_problem(value.split()))] = Field(
         default="",
         description="Additional [ACL rules](https://valkey.io/topics/acl/), which are applied last. They may include "
-        "selectors, but no passwords.",
+        "selectors, but no passwords. For `default`, rules that grant anything are refused unless the entry replaces "
+        "all built-in permissions.",
         examples=["(+get ~shared:*)"],
     )
 
@@ -146,6 +149,8 @@ class User(Model):
             yield Problem(("resetpass",), self.resetpass, "is not supported for default; set enabled: false")
         elif name_is_key and not re.fullmatch(SECRET_KEY, self.name):
             yield Problem(("name",), self.name, "is not a valid Secret key; set passwordSecret.keys")
+        if self.name == DEFAULT and self.enabled:
+            yield from _mixed_rules_problems(self)
 
     @property
     def reads_secret(self) -> bool:
@@ -154,6 +159,32 @@ class User(Model):
 
 
 Users = Annotated[Sequence[User], unique("name")]
+
+
+def _mixed_rules_problems(default: User) -> Iterator[Problem]:
+    """Yield a problem if the `permissions` of `default` grant something on top of its built-in rules.
+
+    In an ACL file, `+ping` allows only `PING`. Added to the built-in rules, it would allow all data commands. Either
+    reading could be meant, so the error has the line for each.
+    """
+    if not grants_access(default.permissions):
+        return
+    root = parse_selectors(default.permissions)[0]
+    given = {Part.KEYS: default.keys, Part.CHANNELS: default.channels, Part.COMMANDS: default.commands.allow}
+    inherited = [part for part in Part if not given[part] and not root.replaces(part)]
+    if not inherited:
+        return
+    built_in = _default_rules(default)
+
+    def line(rules: Iterable[str]) -> str:
+        return f"permissions: {json.dumps(' '.join((*rules, *default.permissions.split())), ensure_ascii=False)}"
+
+    reason = (
+        f"would be added to the built-in {', '.join(inherited)} of default, unlike in an ACL file; write one of these:"
+        f"\n      to grant only what the entry names: {line(RESETS[part] for part in inherited)}"
+        f"\n      to keep the built-in permissions too: {line(rule for part in inherited for rule in built_in[part])}"
+    )
+    yield Problem(("permissions",), default.permissions, reason)
 
 
 def user_warnings(users: Sequence[UserSpec]) -> Iterator[str]:
@@ -214,7 +245,7 @@ def _user_spec(instance: str, user: User) -> UserSpec:
 
 def _guarded_rules(user: User) -> str:
     """Return all rules of a user. If they allow `PUBLISH` on every channel, that of the Sentinels is excluded."""
-    generated = _default_rules(user) if user.name == DEFAULT else _rules(user)
+    generated = chain(*_default_rules(user).values()) if user.name == DEFAULT else _rules(user)
     rules = " ".join((*generated, *user.permissions.split()))
     root = parse_selectors(rules)[0]
     if root.allows(PUBLISH) and "*" in root.channels:
@@ -232,13 +263,13 @@ def _rules(user: User) -> list[str]:
     ]
 
 
-def _default_rules(user: User) -> list[str]:
-    """Return the built-in rules of `default`, with the parts that its entry replaces."""
+def _default_rules(user: User) -> dict[Part, list[str]]:
+    """Return the rules of `default` for each part: the built-in ones, unless its entry replaces them."""
     keys = _key_rules(user.keys) if user.keys else ["~*"]
     channels = _channel_rules(user.channels) if user.channels else ["&*"]
     allowed = _prefixed("+", user.commands.allow) or DEFAULT_COMMAND_RULES
     denied = _prefixed("-", user.commands.deny)
-    return [*keys, *channels, *allowed, *denied]
+    return {Part.KEYS: keys, Part.CHANNELS: channels, Part.COMMANDS: [*allowed, *denied]}
 
 
 def _key_rules(keys: UserKeys) -> list[str]:

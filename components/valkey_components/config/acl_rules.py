@@ -1,4 +1,4 @@
-"""An evaluation of a user's ACL rules without a server, for the commands that expose system passwords. Pure.
+"""An evaluation of a user's ACL rules without a server. Pure.
 
 A user may run a command if any of its selectors allows both the command and its arguments. The rules outside all
 parentheses form the root selector. Source: https://valkey.io/topics/acl/. `tests/dataplane/test_declared_users.py`
@@ -8,6 +8,7 @@ compares the results with those of real servers.
 import re
 from collections.abc import Collection
 from dataclasses import dataclass
+from enum import StrEnum
 
 from valkeyctl.dataplane.auth.acl import HELLO_CHANNEL
 
@@ -17,11 +18,24 @@ PUBLISH = ("publish", "@pubsub", "@fast", "@all")
 #: A rule can also allow a command for one first argument only.
 _PUBLISH_HELLO = (*PUBLISH, f"publish|{HELLO_CHANNEL}")
 
-_ALIASES = {"allcommands": "+@all", "nocommands": "-@all", "allchannels": "&*"}
+_ALIASES = {"allcommands": "+@all", "nocommands": "-@all", "allchannels": "&*", "allkeys": "~*"}
 _SELECTOR_OR_RULE = re.compile(r"\((?P<selector>.*?)\)(?!\S)|\S+")
 #: An item of a character class. Unlike in `fnmatch`, a backslash escapes a character, and a range can end with `]`.
 _CLASS_ITEM = r"\\.|[^\]]-.|[^\]]"
 _GLOB_TOKEN = re.compile(rf"\[(?P<negated>\^?)(?P<items>(?:{_CLASS_ITEM})*)\]?|\\?.")
+
+
+class Part(StrEnum):
+    """One of the independent kinds of permission in a selector."""
+
+    KEYS = "keys"
+    CHANNELS = "channels"
+    COMMANDS = "commands"
+
+
+#: The rules that deny and that allow everything of a part, whatever precedes them.
+RESETS = {Part.KEYS: "resetkeys", Part.CHANNELS: "resetchannels", Part.COMMANDS: "-@all"}
+_WILDCARDS = {Part.KEYS: "~*", Part.CHANNELS: "&*", Part.COMMANDS: "+@all"}
 
 
 @dataclass(frozen=True)
@@ -36,6 +50,10 @@ class Selector:
             if rule[0] in "+-" and rule[1:].lower() in names:
                 return rule[0] == "+"
         return False
+
+    def replaces(self, part: Part) -> bool:
+        """Return whether the rules decide a part of the permissions regardless of any rules before them."""
+        return any(rule.lower() in (RESETS[part], _WILDCARDS[part]) for rule in self.rules)
 
     @property
     def channels(self) -> list[str]:
@@ -66,6 +84,11 @@ def parse_selectors(rules: str, *, all_channels_by_default: bool = False) -> lis
         else:
             root.append(match[0])
     return [Selector(tuple(_ALIASES.get(rule.lower(), rule) for rule in words)) for words in (root, *others)]
+
+
+def grants_access(rules: str) -> bool:
+    """Return whether any of the rules allows a command, a key or a channel."""
+    return any(rule.startswith(("+", "~", "%", "&")) for one in parse_selectors(rules) for rule in one.rules)
 
 
 def hello_problem(rules: str, *, all_channels_by_default: bool) -> str:

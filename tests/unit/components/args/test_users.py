@@ -11,8 +11,10 @@ from valkey_components.args.instance import name_problems
 from valkey_components.args.users import user_specs, user_warnings
 from valkey_components.args.validation import format_errors
 from valkey_components.manifests.rbac import user_rules
-from valkeyctl.dataplane.auth.acl import DEFAULT_RULES, SENTINEL_CHANNEL_GUARD, allows_all_writes
+from valkeyctl.dataplane.auth.acl import DEFAULT_COMMAND_RULES, DEFAULT_RULES, SENTINEL_CHANNEL_GUARD, allows_all_writes
 from valkeyctl.dataplane.auth.users import UserSpec
+
+BUILT_IN = " ".join(("~*", "&*", *DEFAULT_COMMAND_RULES))
 
 
 def specs(*users: dict[str, Any], **more: Any) -> dict[str, UserSpec]:
@@ -69,6 +71,38 @@ def test_default_keeps_the_built_in_rules_that_its_entry_does_not_replace() -> N
     assert default(commands={"deny": ["flushall"]}) == built_in.replace("-publish", "-flushall -publish")
     assert default(keys={"readWrite": ["app:*"]}) == built_in.replace("~*", "~app:*")
     assert default(commands={"allow": ["@read"]}) == "~* &* +@read"
+
+
+@pytest.mark.parametrize(
+    ("entry", "exact"),
+    [
+        ({"nopass": True, "permissions": "+PING"}, "resetkeys resetchannels -@all +PING"),
+        ({"permissions": "+config|get"}, "resetkeys resetchannels -@all +config|get"),
+        ({"permissions": "(+get ~a)"}, "resetkeys resetchannels -@all (+get ~a)"),
+        ({"permissions": "%R~a"}, "resetkeys resetchannels -@all %R~a"),
+        ({"permissions": "-@all +@read"}, "resetkeys resetchannels -@all +@read"),
+        ({"permissions": "AllKeys allcommands"}, "resetchannels AllKeys allcommands"),
+        ({"commands": {"allow": ["get"]}, "keys": {}, "permissions": "+info"}, "resetchannels +info"),
+    ],
+)
+def test_grant_on_top_of_the_built_in_rules_is_refused(entry: dict[str, Any], exact: str) -> None:
+    error = error_of({"name": "default", **entry})
+    assert error.startswith("users[0].permissions ")
+    assert f'permissions: "{exact}"' in error
+    assert specs({"name": "default", **entry, "permissions": exact})["default"].rules.count(exact) == 1
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        {"permissions": "~* &* +@all"},
+        {"permissions": "-flushall -@scripting"},
+        {"commands": {"allow": ["get"]}, "keys": {"readOnly": ["a"]}, "channels": {}, "permissions": "+info"},
+        {"enabled": False, "permissions": "+ping"},
+    ],
+)
+def test_permissions_with_one_meaning_are_accepted_for_default(entry: dict[str, Any]) -> None:
+    assert entry["permissions"] in specs({"name": "default", **entry})["default"].rules
 
 
 @pytest.mark.parametrize(
@@ -154,7 +188,8 @@ def test_generated_secret_cannot_hold_the_password_of_a_user() -> None:
     ("entry", "expected"),
     [
         ({}, True),
-        ({"commands": {"deny": ["KEYS"]}, "channels": {"patterns": ["a"]}, "permissions": "+monitor"}, True),
+        ({"commands": {"deny": ["KEYS"]}, "channels": {"patterns": ["a"]}}, True),
+        ({"permissions": f"{BUILT_IN} +monitor"}, True),
         ({"commands": {"deny": ["select"]}}, False),
         ({"commands": {"allow": ["@write"]}}, False),
         ({"keys": {"readWrite": ["a"]}}, False),
@@ -170,4 +205,5 @@ def test_default_that_could_not_replay_an_aof_is_recognized(entry: dict[str, Any
     [("", False), ("+CONFIG|get", True), ("allcommands", True), ("(+config) -@admin", True), ("+@all -config", False)],
 )
 def test_access_to_the_replication_password_gets_a_warning(permissions: str, *, warned: bool) -> None:
-    assert any(user_warnings([specs({"name": "default", "permissions": permissions})["default"]])) is warned
+    default = specs({"name": "default", "permissions": f"{BUILT_IN} {permissions}"})["default"]
+    assert any(user_warnings([default])) is warned
