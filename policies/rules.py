@@ -393,7 +393,7 @@ RULES: tuple[Rule, ...] = (
         stack_check=access.exposed_service,
         valkey_only=True,
         limitations="internal load balancers. A load balancer counts as internal if its annotations mark it so, or if "
-        "loadBalancerSourceRanges has only private addresses",
+        "loadBalancerSourceRanges has only private addresses, even if it has node ports",
     ),
     Rule(
         "persistence-retained",

@@ -184,6 +184,7 @@ class AccessDict(TypedDict, total=False):
     ip_families: Input[Sequence[Input[Literal["IPv4", "IPv6"]]]]
     source_ranges: Input[Sequence[Input[str]]]
     allocate_load_balancer_node_ports: Input[bool]
+    private_nodes: Input[bool]
     external_traffic_policy: Input[Literal["Cluster", "Local"]]
     traffic_distribution: Input[Literal["PreferSameZone", "PreferClose"] | None]
     sentinels: bool

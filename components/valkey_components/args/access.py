@@ -72,8 +72,9 @@ class Access(Model):
     type: Plain[Literal["ClusterIP", "NodePort", "LoadBalancer"]] = Field(
         default=CLUSTER_IP,
         description="Type of the exposed Services: one for each member of a cluster, or else `<instance>-rw` and "
-        "`<instance>-ro`. `ClusterIP` exposes nothing. `NodePort` requires Valkey 9.0 for a cluster. "
-        "`LoadBalancer` requires TLS, `sourceRanges`, or an annotation that makes the load balancer internal.",
+        "`<instance>-ro`. `ClusterIP` exposes nothing. `NodePort` requires TLS or `privateNodes`, and Valkey 9.0 "
+        "for a cluster. `LoadBalancer` requires TLS, `sourceRanges`, or an annotation that makes the load balancer "
+        "internal.",
     )
     annotations: Mapping[Annotated[LabelKey, checked(_annotation_problem)], Text] = Field(
         default={},
@@ -109,6 +110,11 @@ class Access(Model):
         default=False,
         description="Gives each load balancer's Service a node port, for load balancers that send traffic or health "
         "checks to one. `sourceRanges` does not apply to node ports.",
+    )
+    private_nodes: bool = Field(
+        default=False,
+        description="States that only trusted networks can reach the Kubernetes nodes. Without TLS, node ports require "
+        "it: those of `NodePort`, and those that `ports` or `allocateLoadBalancerNodePorts` give a load balancer.",
     )
     external_traffic_policy: Literal["Cluster", "Local"] = Field(
         default="Cluster",
@@ -152,6 +158,11 @@ class Access(Model):
         return self.type != CLUSTER_IP
 
     @property
+    def has_node_ports(self) -> bool:
+        """Whether every Kubernetes node forwards a port to the instance."""
+        return self.type == NODE_PORT or bool(self.ports) or self.allocate_load_balancer_node_ports
+
+    @property
     def domain(self) -> str:
         """The DNS domain for outside clients, or "" if there is none."""
         return self.hostnames.domain or ""
@@ -169,12 +180,23 @@ def _routing_problems(access: Access) -> Iterator[Problem]:
 
 
 def exposure_problems(access: Access, common_annotations: Mapping[str, str]) -> Iterator[Problem]:
-    """Yield a problem if the load balancers of an instance without TLS may be public.
+    """Yield a problem if the node ports or the load balancers of an instance without TLS may be public.
 
     `common_annotations` are those of all objects. On a Service, `access.annotations` override them.
     """
-    if access.type != LOAD_BALANCER:
-        return
+    if access.type == LOAD_BALANCER:
+        yield from _load_balancer_problems(access, common_annotations)
+    if access.has_node_ports and not access.private_nodes:
+        reason = (
+            "opens ports on every Kubernetes node, and may send passwords and data to a public address in plain text; "
+            "set networking.tls, or networking.access.privateNodes: true if only trusted networks can reach the nodes"
+        )
+        if access.type == LOAD_BALANCER:
+            reason += ". Node ports bypass sourceRanges and an internal load balancer"
+        yield Problem((*_PATH, "type"), access.type, reason)
+
+
+def _load_balancer_problems(access: Access, common_annotations: Mapping[str, str]) -> Iterator[Problem]:
     unrestricted = [cidr for cidr in access.source_ranges if ip_network(cidr).prefixlen == 0]
     if access.source_ranges and not unrestricted:
         return

@@ -80,7 +80,7 @@ def exposed(module_sandbox: Sandbox, kube: Kube) -> Iterator[Exposed]:
     names = (f"*.ports-headless.{namespace}.svc", f"ports.{namespace}.svc", f"*.{DOMAIN}")
     kube.create_namespace(namespace)
     kube.create("secrets", namespace, {"metadata": {"name": "tls"}, "stringData": authority.secret(*names)})
-    access = {"type": "NodePort", "ports": {"s0-0": FIXED_PORT}, "hostnames": {"domain": DOMAIN}}
+    access = {"type": "NodePort", "privateNodes": True, "ports": {"s0-0": FIXED_PORT}, "hostnames": {"domain": DOMAIN}}
     stack = module_sandbox.stack()
     stack.configure(
         {
@@ -220,7 +220,7 @@ def test_exposed_group_scales_out_and_rolls_without_losing_writes(exposed: Expos
 
 
 def test_monitored_addresses_cannot_change(exposed: Exposed) -> None:
-    access = {"type": "NodePort", "sentinels": True, "hostnames": {"domain": DOMAIN}}
+    access = {"type": "NodePort", "privateNodes": True, "sentinels": True, "hostnames": {"domain": DOMAIN}}
     exposed.stack.merge("watched", networking={**NETWORKING, "access": access})
     assert "while the Sentinels monitor it" in " ".join(exposed.stack.run("preview", expect=-1).output.split())
 

@@ -58,7 +58,8 @@ def test_only_the_bucket_is_reached_through_the_proxy(sandbox: Sandbox, kube: Ku
 
 def test_load_balancer_releases_node_ports_and_routes_locally(sandbox: Sandbox, kube: Kube) -> None:
     stack, namespace = sandbox.stack(), sandbox.namespace
-    spec = replication.small(replication.REPLICA, replicas=1, networking={"access": {"type": "NodePort"}})
+    access = {"type": "NodePort", "privateNodes": True}
+    spec = replication.small(replication.REPLICA, replicas=1, networking={"access": access})
     stack.configure({"cache": spec})
     stack.up()
     stack.merge("cache", networking={"access": {**INTERNAL_BALANCER, "externalTrafficPolicy": "Local"}})

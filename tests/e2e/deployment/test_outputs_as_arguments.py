@@ -39,7 +39,9 @@ ValkeyFailover(
         "config": {"maxmemory-policy": later["policy"]},
         "auth": {"rotate": later["token"]},
         "restart": later["restart"],
-        "networking": {"access": {"type": "NodePort", "ip_families": later["families"], "annotations": later["notes"]}},
+        "networking": {"access": {
+            "type": "NodePort", "private_nodes": True, "ip_families": later["families"], "annotations": later["notes"]
+        }},
         "resources": light,
         "agent": {"image": values["agent"]},
         "exporter": {"enabled": False},

@@ -11,7 +11,7 @@ from tests.unit.components.recording import Program, declare
 from valkey_components import Access, Networking, SentinelArgs, ValkeySentinel
 
 TLS = {"certificate": {"secretName": "tls"}}
-NODE_PORT, BALANCER = {"type": "NodePort"}, INTERNAL_BALANCER
+NODE_PORT, BALANCER = {"type": "NodePort", "privateNodes": True}, INTERNAL_BALANCER
 DOMAIN = {"hostnames": {"domain": "example.com"}}
 
 
@@ -82,7 +82,13 @@ SENTINELS = {**BALANCER, "sentinels": True}
         ("cluster", NODE_PORT, {"image": "example.com/valkey:stable"}, "type", "Valkey 9.0"),
         ("cluster", BALANCER, {"tls": TLS}, "type", "hostnames.domain"),
         ("cluster", {**BALANCER, "hostnames": True}, {}, "type", "hostnames.domain"),
-        ("cluster", {**BALANCER, "ports": {"s3-0": 30001}}, {}, "ports.s3-0", "no such Service"),
+        ("cluster", {"type": "NodePort"}, {}, "type", "privateNodes: true"),
+        ("replica", {"type": "NodePort"}, {}, "type", "privateNodes: true"),
+        ("failover", {"type": "NodePort"}, {}, "type", "privateNodes: true"),
+        ("replica", {**BALANCER, "allocateLoadBalancerNodePorts": True}, {}, "type", "bypass sourceRanges"),
+        ("replica", {**BALANCER, "ports": {"rw": 30001}}, {}, "type", "bypass sourceRanges"),
+        ("replica", {"type": "LoadBalancer", "privateNodes": True}, {}, "type", "internal load balancer"),
+        ("cluster", {**NODE_PORT, "ports": {"s3-0": 30001}}, {}, "ports.s3-0", "no such Service"),
         ("cluster", {**BALANCER, "ports": {"s0-0": 30001, "s0-1": 30001}}, {}, "ports.s0-1", "port of s0-0"),
         ("cluster", {**BALANCER, "ports": {"s0-0": 70000}}, {}, "ports.s0-0", "node port range"),
         ("cluster", {"ports": {"s0-0": 30001}}, {}, "ports", "NodePort or LoadBalancer"),
@@ -108,6 +114,14 @@ def test_refusals(architecture: str, access: dict[str, Any], more: dict[str, Any
     (error,) = raised.value.errors()
     assert ".".join(map(str, error["loc"])) == f"networking.access.{key}"
     assert fact in error["msg"]
+
+
+def test_node_ports_with_tls_need_no_private_nodes() -> None:
+    assert sorted(exposed(deploy("replica", {"type": "NodePort"}, tls=TLS))) == ["t-ro", "t-rw"]
+
+
+def test_private_nodes_alone_expose_nothing() -> None:
+    assert exposed(deploy("replica", {"privateNodes": True})) == {}
 
 
 def test_standalone_sentinels_cannot_be_exposed() -> None:

@@ -53,7 +53,8 @@ def await_external_addresses(topology: Topology, api: Api, engine: Engine, deadl
             cause=f"no load balancer was assigned within {desired.timeout_s:g} s",
             remedy=f"Check the Events in `kubectl -n {desired.namespace} describe service {pending[0]}`. If the "
             "cluster has no load balancer controller, set `networking.access.type: NodePort`. If the controller "
-            "needs node ports, set `networking.access.allocateLoadBalancerNodePorts: true`.",
+            "needs node ports, set `networking.access.allocateLoadBalancerNodePorts: true`. Without TLS, either also "
+            "requires `networking.access.privateNodes: true`.",
         )
     resolved = replace(desired, external=addresses)
     _refuse_unusable(resolved)
