@@ -43,6 +43,7 @@ from .monitoring import Monitoring
 from .networking import Networking, Tls
 from .pod import KubernetesObject, ObjectMetadata, PodSettings
 from .resources import Amounts, Resources, VolumeSize
+from .search import search_problems
 from .standby import Standby, standby_problems
 from .users import ConnectionSecret, UserPasswords, Users
 from .validation import (
@@ -333,7 +334,8 @@ class InstanceSettings(ComponentSettings):
     modules: Modules | None = Field(
         default=None,
         description="Modules that every server loads at startup, in this order. Their settings, such as "
-        "`search.reader-threads`, go under `config`. A change to either replaces the Pods.",
+        "`search.reader-threads`, go under `config`. A change to either replaces the Pods. In a cluster, "
+        "valkey-search requires `search.use-coordinator`.",
         examples=[[{"path": "/usr/lib/valkey/libjson.so"}]],
     )
     persistence: Plain[OptionalPersistence] = Field(
@@ -558,6 +560,7 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
             args.standby, is_cluster=args.cluster_mode, has_bootstrap=args.bootstrap is not None
         )
     yield from _config_problems(args, replicas)
+    yield from search_problems(args.modules, args.config, args.networking, cluster=args.cluster_mode)
 
 
 def ordinal_problems(path: Path, ordinal: int, replicas: int) -> Iterator[Problem]:

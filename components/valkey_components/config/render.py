@@ -32,6 +32,7 @@ from valkeyctl.operations.inputs.instance import StartInputs
 from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting
 from ..args.replication import ReplicationSettings
+from ..args.search import COORDINATOR_SETTING, module_arguments
 from ..args.validation import size_bytes
 from ..manifests.network import tls
 from .validate import is_applied
@@ -112,7 +113,7 @@ def settings_input(args: Settings) -> dict[str, dict[str, str]]:
 
 def modules_input(args: Settings) -> list[list[str]]:
     """Return the arguments of each `loadmodule` directive: the module's path, followed by its own arguments."""
-    return [[module.path, *(module.args or ())] for module in args.modules or ()]
+    return [[module.path, *module_arguments(module, args.config)] for module in args.modules or ()]
 
 
 def start_input(args: Settings) -> StartInputs | None:
@@ -298,6 +299,7 @@ def _effective_settings(args: Settings) -> dict[str, str]:
         for name, value in args.config.items()
         if is_module_setting(name) or is_applied(name, kinds, cluster=args.cluster_mode)
     }
+    applied.pop(COORDINATOR_SETTING, None)  # It becomes an argument of the module.
     settings = {**_defaults(args), **{name: normalize(name, str(value)) for name, value in applied.items()}}
     if not args.resources.limits.memory:
         return settings

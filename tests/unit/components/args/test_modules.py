@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from pydantic import ValidationError
 
 from tests.unit.components.manifests.validation import config_problems
 from tests.unit.components.recording import declare, declare_once
@@ -11,12 +12,13 @@ from valkey_components.args.modules import bundle_warning
 from valkeyctl.operations.report.lines import describe_config_changes
 
 JSON, SEARCH = "/usr/lib/valkey/libjson.so", "/opt/modules/libsearch.so"
+COORDINATOR = "search.use-coordinator"
 
 
 @pytest.mark.parametrize("architecture", ["cluster", "replica"])
 def test_modules_and_their_settings_are_loaded_at_start(architecture: str) -> None:
     modules = [{"path": JSON}, {"path": SEARCH, "args": ['a "b"', 4, True]}]
-    result = declare(architecture, modules=modules, config={"search.reader-threads": 2})
+    result = declare(architecture, modules=modules, config={"search.reader-threads": 2, COORDINATOR: False})
     files = result["ConfigMap sessions-config"].inputs["data"]
     assert f'loadmodule "{JSON}"\nloadmodule "{SEARCH}" "a \\"b\\"" "4" "yes"\n' in files["valkey.conf"]
     assert 'search.reader-threads "2"\n' in files["valkey.conf"]
@@ -44,6 +46,47 @@ def test_invalid_module_is_a_config_error(config: dict[str, Any], path: str, fac
     (line,) = config_problems(config)
     assert line.startswith(f"valkey:instances.a.{path} = ")
     assert fact in line
+
+
+def server_file(architecture: str, *arguments: str, **spec: Any) -> str:
+    program = declare(architecture, modules=[{"path": SEARCH, "args": list(arguments)}], **spec)
+    return program["ConfigMap sessions-config"].inputs["data"]["valkey.conf"]
+
+
+def test_coordinator_of_valkey_search_is_enabled_by_one_argument() -> None:
+    enabled = server_file("cluster", config={COORDINATOR: True})
+    assert f'loadmodule "{SEARCH}" "--use-coordinator"\n' in enabled
+    assert COORDINATOR not in enabled, "the module does not register it, so the server would not start"
+    assert server_file("cluster", "--use-coordinator") == enabled
+    assert server_file("cluster", "--use-coordinator", config={COORDINATOR: "yes"}) == enabled
+
+
+def test_valkey_search_runs_without_a_coordinator_on_request_or_without_shards() -> None:
+    tls = {"tls": {"certificate": {"secretName": "tls"}}}
+    assert "coordinator" not in server_file("cluster", config={COORDINATOR: False}, networking=tls)
+    assert "coordinator" not in server_file("replica")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "value", "networking", "fact"),
+    [
+        ((), None, {}, "`search.use-coordinator: yes`"),
+        ((), "maybe", {}, "yes or no"),
+        (("--use-coordinator",), False, {}, "contradicts"),
+        ((), True, {"tls": {"certificate": {"secretName": "tls"}}}, "plain text"),
+        (("--use-coordinator",), None, {"tls": {"certificate": {"secretName": "tls"}}}, "instead of this argument"),
+        ((), True, {"policy": {"enabled": False}}, "without a password"),
+        ((), True, {"access": {"type": "NodePort", "privateNodes": True}}, "external addresses"),
+    ],
+)
+def test_cluster_refuses_partial_searches_and_an_exposed_coordinator(
+    arguments: tuple[str, ...], value: object, networking: dict[str, Any], fact: str
+) -> None:
+    config = {} if value is None else {COORDINATOR: value}
+    with pytest.raises(ValidationError) as raised:
+        server_file("cluster", *arguments, config=config, networking=networking)
+    (error,) = raised.value.errors()
+    assert fact in error["msg"]
 
 
 def test_bundle_image_without_modules_gets_instructions() -> None:
