@@ -225,3 +225,13 @@ def test_data_on_a_volume_is_not_overwritten(tmp_path: Path) -> None:
             assert "s0-1 has 1 key" in failure(pods, source_input(source))
         assert pods.has_keys(SECOND, {"mine": "value"})
         assert info(source, "stats")["sync_full"] == 0
+
+
+def test_follows_with_dual_channel_replication_on_both_sides(tmp_path: Path) -> None:
+    dual = {"dual-channel-replication-enabled": "yes", "repl-diskless-sync": "yes"}
+    with source_server(tmp_path, "9.1") as source, new_instance("9.1", 0, lease=False, **dual) as pods:
+        run(source, "CONFIG", "SET", *(word for setting in dual.items() for word in setting))
+        run(source, "SET", "first", "value")
+        pods.pulumi_up(source_input(source))
+        run(source, "SET", "second", "value")
+        eventually(lambda: pods.has_keys(FIRST, {"first": "value", "second": "value"}), pods)

@@ -165,6 +165,16 @@ def test_switchover_loses_no_write_and_the_fence_survives_restarts() -> None:
         assert not PrimaryAssignmentProvider().diff("id", east.pods.outputs, east.pods.inputs).changes
 
 
+def test_standby_syncs_with_dual_channel_replication_on_both_sides() -> None:
+    dual = {"dual-channel-replication-enabled": "yes", "repl-diskless-sync": "yes"}
+    with site("9.1", 0, **dual) as east, site("9.1", 1, **dual) as west:
+        east.promote()
+        east.write("first")
+        west.follow(east)
+        east.write("second")
+        eventually(lambda: west.has("first", "second"), west.pods)
+
+
 @contextmanager
 def waiting_promotion(standby: Site) -> Generator[Future[None]]:
     """Start a promotion without a token, and enter the block once it has announced that it is waiting."""

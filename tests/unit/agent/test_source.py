@@ -16,6 +16,7 @@ from valkeyctl.agent.source.follower import designated_replica
 from valkeyctl.agent.source.relay import Relay
 from valkeyctl.agent.source.report import capacity_problem, incompatibility, link_problem
 from valkeyctl.agent.source.session import MAX_FULL_SYNCS, Position, RetryLimit, SourceSample, divergence
+from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import History
@@ -104,6 +105,14 @@ def test_relay_withholds_password_and_address_and_ends_the_stream_when_closed(li
         assert (link.relay.full_syncs, link.relay.stream_id) == (1, "id")
         link.relay.close()
         assert received.read() == b""
+
+
+def test_relay_does_not_offer_dual_channel_replication(link: Link) -> None:
+    link.server.execute(("AUTH", "u", "own\r\nsecret"))
+    link.server.send(("REPLCONF", "capa", "eof", "capa", "dual-channel", "capa", "psync2"))
+    expected = encode(("REPLCONF", "capa", "eof", "capa", "psync2"))
+    with link.listener.accept()[0] as source:
+        assert source.recv(len(expected), socket.MSG_WAITALL) == expected
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ import ssl
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
+from itertools import batched, chain
 
 from valkeyctl.agent.local_member import StreamCredit
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
@@ -28,7 +29,9 @@ MAX_LINE_BYTES = 4096
 _OK = b"+OK\r\n"
 ANNOUNCED_PORT = 65536
 """The port that the source lists for this replica. It is out of range, so the source's Sentinels ignore the entry."""
-_FULL_SYNC_REPLIES = (b"+FULLRESYNC", b"+DUALCHANNELSYNC")
+_DUAL_CHANNEL = (b"capa", b"dual-channel")
+"""The capability that is withheld. With it, a full sync takes two connections and names no replication ID in the reply
+to `PSYNC`, and the local server buffers the stream in memory while it loads the RDB."""
 _TRANSIENT_REPLIES = (b"-NOMASTERLINK", b"-LOADING")
 """The errors of a source that is failing over or starting. The server retries after them by itself."""
 
@@ -129,7 +132,8 @@ class Relay:
                 # Not forwarded: a member of the source can have the same name, in a namespace of the same name.
                 replica.sendall(_OK)
             else:
-                _forward(command, replica, source)
+                options = (pair for pair in batched(command[1:], 2, strict=True) if pair != _DUAL_CHANNEL)
+                _forward([command[0], *chain.from_iterable(options)], replica, source)
         if command[0] not in {b"PSYNC", b"SYNC"}:
             raise ValueError("unexpected command in the replication handshake")
         reply = _forward(command, replica, source)
@@ -139,7 +143,7 @@ class Relay:
             self.refusal = reply[1:].decode(errors="replace").strip()
             raise ConnectionRefusedError(self.refusal)
         self.received_bytes = 0
-        if reply.startswith(_FULL_SYNC_REPLIES):
+        if reply.startswith(b"+FULLRESYNC"):
             self.full_syncs += 1
             self.stream_id = b"".join(reply.split()[1:2]).decode(errors="replace")
 
