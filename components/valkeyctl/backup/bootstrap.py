@@ -143,7 +143,9 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
         # A Pod that was force-deleted from a frozen Kubernetes node can continue after its successor has finished.
         if read_lockout(*job.scope) is not LockoutState.DISCARDABLE:
             raise PermanentError("the restore cannot start", cause="the data may not be discarded", remedy=_RUN_UP)
-        record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")
+        record = replace(
+            record, state=BootstrapState.STARTED, backup=dataset.backup or "", written_at=dataset.written_at
+        )
         write_bootstrap_progress(*job.scope, record)
 
     copy = restore(origin_of(job, args), instance_of(job, args), job.report, record_start)
@@ -154,6 +156,7 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
     return {
         "backup": record.backup,
         "creator": creator,
+        "writtenAt": record.written_at,
         "copiedKeys": copy.keys,
         "warnings": copy.warnings,
         "positions": encode(copy.positions),

@@ -38,6 +38,7 @@ class Dataset:
         encoding: The `encoding_settings` under which `memory_bytes` was measured, as far as they are known.
         slots: The slots of each shard, for the backup of a cluster.
         volatile_hashes: The number of hashes with expiring fields.
+        written_at: When the backup or the file was begun, in RFC 3339 format, or "" if that is unknown.
     """
 
     server: str
@@ -49,6 +50,7 @@ class Dataset:
     encoding: Mapping[str, str] = field(default_factory=dict[str, str])
     slots: tuple[str, ...] = ()
     volatile_hashes: int = 0
+    written_at: str = ""
 
     @classmethod
     def from_info(cls, primaries: Sequence[Mapping[str, str]]) -> Self:
@@ -75,6 +77,7 @@ class Dataset:
             encoding=manifest.encoding,
             slots=tuple(shard.slots for shard in manifest.shards if shard.slots),
             volatile_hashes=sum(shard.volatile_hashes for shard in manifest.shards),
+            written_at=manifest.started_at,
         )
 
     @property

@@ -1,4 +1,7 @@
-"""The errors for a file that is not exactly one whole RDB dump. Each names what the file is instead. Pure."""
+"""The errors for a file that is not exactly one whole, current RDB dump. Each names what it is instead. Pure."""
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
 
 from valkeyctl.agent.server.rdb import parse_rdb_header, rdb_version
 from valkeyctl.backup.report import PermanentError
@@ -12,6 +15,8 @@ _DUMP_FROM_AOF = (
 )
 #: The start of a command, of a timestamp annotation, and of the manifest of an AOF.
 _AOF_STARTS = (b"*", b"#TS:", b"file ")
+#: A Unix time in the year 3058. A damaged header can have one that `datetime` cannot represent.
+_MAX_TIME = 1 << 35
 
 
 def require_dump(name: str, start: bytes) -> None:
@@ -31,6 +36,35 @@ def require_dump(name: str, start: bytes) -> None:
         )
     if parse_rdb_header(start).is_aof_base:
         raise _aof(name, "it is only the base file, and the writes since the last rewrite are in the `.incr.aof` files")
+
+
+def require_current(name: str, start: bytes, aof_times: Mapping[str, float]) -> None:
+    """Raise PermanentError unless the save of the dump that begins with `start` followed the last write to each AOF.
+
+    A server with `appendonly yes` loads its AOF, and may not have saved its `dump.rdb` for months. `aof_times` is the
+    result of `Storage.aof_times` for the dump's directory.
+    """
+    started_at = parse_rdb_header(start).started_at or 0
+    newest = max(aof_times, key=aof_times.__getitem__, default="")
+    if newest and aof_times[newest] >= started_at:
+        raise PermanentError(
+            f"{name} may lack the latest writes, because the AOF beside it is newer",
+            cause=f"the dump was written at {written_at(start) or 'an unknown time'}, and {newest} at "
+            f"{_format_time(aof_times[newest])}",
+            remedy="If its server still runs, stop the writers and run `SAVE`. Otherwise, run `valkey-server "
+            "--appendonly yes` in a copy of the directory, and then `valkey-cli --rdb dump.rdb`. To restore the older "
+            "data, put the dump into a directory of its own.",
+        )
+
+
+def written_at(start: bytes) -> str:
+    """Return when the save of a dump began, in RFC 3339 format, or "" if its header has no valid time."""
+    started_at = parse_rdb_header(start).started_at or 0
+    return _format_time(started_at) if 0 < started_at < _MAX_TIME else ""
+
+
+def _format_time(unix_time: float) -> str:
+    return datetime.fromtimestamp(unix_time, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def trailing_data(name: str, where: str, *, is_aof: bool) -> PermanentError:

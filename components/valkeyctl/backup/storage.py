@@ -7,18 +7,21 @@ location, with `/` as the separator.
 import errno
 import json
 import os
+import posixpath
 import re
 import subprocess
 import tempfile
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from datetime import datetime
 from hashlib import sha256
 from io import BufferedReader
 from pathlib import Path
 from typing import IO, Protocol, cast
 
 from valkeyctl import spawn
+from valkeyctl.agent.server.datadir import AOF_DIRECTORY
 from valkeyctl.backup.dumps import IMPORT_A_CLUSTER
 from valkeyctl.backup.names import AZURE_KEY, GCS_KEY, KEY_ID_VARIABLE, SECRET_KEY_VARIABLE
 from valkeyctl.backup.report import PermanentError, Throttle
@@ -40,6 +43,8 @@ CA_FILE_VARIABLE = "STORAGE_CA_FILE"
 AZURE_KEY_VARIABLE = "RCLONE_AZUREBLOB_KEY"
 CHUNK_BYTES = 1 << 20
 _MAX_LISTED_FILES = 10
+#: In a server's data directory: the only file of an AOF before Redis 7.0, and the files to which later ones append.
+_AOF_PATTERNS = ("*.aof", "*/*.incr.aof")
 
 
 @dataclass(frozen=True)
@@ -100,6 +105,13 @@ class Storage(Protocol):
 
     def all_files(self) -> Generator[str]:
         """Yield the path of each file in the whole bucket or volume, relative to its root. There may be millions."""
+        ...
+
+    def aof_times(self, directory: str) -> dict[str, float]:
+        """Return the Unix time of the last write to each AOF file in a server's data directory, by relative path.
+
+        The result is empty for a bucket that may not be listed, because reading one file does not require that.
+        """
         ...
 
     def size(self, path: str) -> int:
@@ -217,6 +229,13 @@ class DirectoryStorage:
         for directory, _, names in os.walk(self._volume):
             for name in names:
                 yield Path(directory, name).relative_to(self._volume).as_posix()
+
+    def aof_times(self, directory: str) -> dict[str, float]:
+        parent = self._root / directory
+        self.files(posixpath.join(directory, AOF_DIRECTORY))  # Unlike `glob`, this fails if it is not readable.
+        with self._translating("list", directory):
+            files = (file for pattern in _AOF_PATTERNS for file in parent.glob(pattern))
+            return {file.relative_to(parent).as_posix(): file.stat().st_mtime for file in files}
 
     def size(self, path: str) -> int:
         if os.path.isdir(self._root / path):  # noqa: PTH112 - `Path.is_dir` raises PermissionError
@@ -413,6 +432,15 @@ class BucketStorage:
         with bucket._start("list", "", "lsf", "--recursive", "--files-only") as output:
             for line in output:
                 yield line.decode(errors="replace").removesuffix("\n")
+
+    def aof_times(self, directory: str) -> dict[str, float]:
+        flags = ("--recursive", "--max-depth=2", "--files-only", "--no-mimetype")
+        filters = (f"--include=/{pattern}" for pattern in _AOF_PATTERNS)
+        try:
+            listing = self._run("list", directory, "lsjson", _AS_DIRECTORY, *flags, *filters)
+        except StorageDeniedError:
+            return {}
+        return {entry["Path"]: datetime.fromisoformat(entry["ModTime"]).timestamp() for entry in json.loads(listing)}
 
     def size(self, path: str) -> int:
         entry = json.loads(self._run("read", path, "lsjson", "--stat", "--no-modtime", "--no-mimetype"))

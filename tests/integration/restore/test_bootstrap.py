@@ -8,6 +8,7 @@ import base64
 import io
 import json
 import os
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -228,6 +229,19 @@ def test_bootstrap_runs_once(stage: Stage, origin: Servers, capsys: Capture) -> 
     del stage.env.more["bootstrap"]
     assert stage.env.update()["phase"] == "Ready"
     assert (stage.keys, len(stage.jobs)) == (0, 1)
+
+
+@pytest.mark.parametrize("is_backup", [False, True])
+def test_restore_says_when_its_file_was_written(
+    stage: Stage, origin: Servers, capsys: Capture, *, is_backup: bool
+) -> None:
+    began = datetime.now(UTC).replace(microsecond=0)
+    store_backup(origin, stage.pod.storage)
+    ended = datetime.now(UTC)
+    stage.declare(**({"backup": VOLUME} if is_backup else {"rdb": {"file": f"{BACKUP}/shard-0.rdb", **VOLUME}}))
+    stage.env.create()
+    (written,) = re.findall(r"restored 3,010 keys from .*, written at (\S+)", capsys.readouterr().err)
+    assert began <= datetime.fromisoformat(written) <= ended
 
 
 def test_job_that_outlives_the_update_is_not_repeated(stage: Stage, origin: Servers, capsys: Capture) -> None:

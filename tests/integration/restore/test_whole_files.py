@@ -1,7 +1,9 @@
 """A restore reads its input to the last byte and accounts for every key, or refuses it before the first write."""
 
 import subprocess
+import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -122,6 +124,45 @@ def test_base_file_of_an_aof_is_refused(pod: JobPod, scratch: ScratchServer, tar
         (base,) = (origin.first.directory / "appendonlydir").glob("*.base.rdb")
         (pod.storage / FILE).write_bytes(base.read_bytes())
     assert "only the base file" in refusal(pod, scratch, target).cause
+
+
+@pytest.mark.parametrize(
+    ("in_bucket", "directory"), [(False, "appendonlydir"), (False, "renamed"), (True, "appendonlydir")]
+)
+def test_dump_beside_a_newer_aof_is_refused_until_it_is_saved_again(
+    pod: JobPod, scratch: ScratchServer, target: Servers, tmp_path: Path, directory: str, *, in_bucket: bool
+) -> None:
+    with ExitStack() as stack:
+        volume = pod.storage
+        if in_bucket:
+            s3 = stack.enter_context(S3Server(tmp_path / "s3"))
+            pod.variables |= s3.variables("exports")
+            volume = s3.bucket / "exports"
+        (data := volume / "data").mkdir(parents=True)
+        options = {"appendonly": "yes", "appendfsync": "always", "appenddirname": directory, "dir": str(data)}
+        origin = stack.enter_context(running(NEWEST, **options))
+        origin.on_all(("SET", "saved", 1), ("SAVE",), ("SET", "only in the AOF", 1))
+        restore = partial(pod.run, "restore", "--rdb", "data/dump.rdb", into=target, scratch=scratch)
+        outcome = restore()
+        assert (outcome.code, target.contents()) == (EXIT_PERMANENT, {})
+        assert f"{directory}/appendonly.aof.1.incr.aof" in outcome.error.cause
+
+        last_write = int(time.time())
+        wait_until(lambda: time.time() > last_write + 1.1)
+        origin.on_all(("SAVE",))
+        assert restore().result["copiedKeys"] == 2
+
+
+def test_only_an_aof_of_the_same_server_counts(
+    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers
+) -> None:
+    save(origin.first, pod.storage / FILE)
+    for other in ("other/appendonly.aof", "other/appendonlydir/appendonly.aof.1.incr.aof"):
+        (pod.storage / other).parent.mkdir(exist_ok=True)
+        (pod.storage / other).write_bytes(dumps.REDIS_6_AOF)
+    assert pod.run(*RESTORE, into=target, scratch=scratch).result["copiedKeys"] == FILLED
+    (pod.storage / "appendonly.aof").write_bytes(dumps.REDIS_6_AOF)
+    assert "appendonly.aof" in refusal(pod, scratch, target).cause
 
 
 def run_cli(servers: Servers, *arguments: str) -> bytes:

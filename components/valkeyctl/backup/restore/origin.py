@@ -1,5 +1,6 @@
 """The origins of a restore: a backup, an RDB file, or a `Source`. Each provides servers or files to read keys from."""
 
+import posixpath
 import secrets
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -9,9 +10,10 @@ from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from typing import Protocol
 
+from valkeyctl.agent.server.rdb import RDB_HEADER_BYTES
 from valkeyctl.backup.connection import Connection
 from valkeyctl.backup.dataset import Dataset
-from valkeyctl.backup.dumps import trailing_data
+from valkeyctl.backup.dumps import require_current, trailing_data, written_at
 from valkeyctl.backup.manifest import Manifest, ShardFile, require_size
 from valkeyctl.backup.report import PermanentError, Throttle
 from valkeyctl.backup.restore.rdb import RdbFile
@@ -120,8 +122,12 @@ class RdbOrigin:
         """Load the file, which is the only way to learn its size and whether it is intact. See `Origin.open`."""
         with self.scratch.downloaded(str(self), self._download, {}) as file:
             self._read_to_end(file)
+            with file.path.open("rb") as stream:
+                start = stream.read(RDB_HEADER_BYTES)
+            require_current(str(self), start, self.storage.aof_times(posixpath.dirname(self.path)))
             file.load()
-            yield Contents(replace(Dataset.from_info([file.server.info()]), server=""), [partial(_opened, file)])
+            dataset = replace(Dataset.from_info([file.server.info()]), server="", written_at=written_at(start))
+            yield Contents(dataset, [partial(_opened, file)])
 
     def _read_to_end(self, file: ScratchFile) -> None:
         """Raise PermanentError unless the file is one whole RDB. For a backup, the manifest's checksum shows that."""

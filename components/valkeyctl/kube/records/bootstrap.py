@@ -31,6 +31,7 @@ class BootstrapRecord:
     Attributes:
         origin: The data that the spec requests, such as "the latest backup in s3://backups/prod/sessions".
         backup: The name of the backup that the Job selected, or "".
+        written_at: When that backup or the RDB file was written, in RFC 3339 format, or "".
         keys: The number of copied keys, once they are verified.
         warnings: The findings of the verification, for the update that reports the result.
         positions: While the state is `VERIFIED`, the replication offset of each primary when its keys were counted.
@@ -43,6 +44,7 @@ class BootstrapRecord:
     state: BootstrapState
     origin: str
     backup: str = ""
+    written_at: str = field(default="", metadata={JSON_KEY: "writtenAt"})
     keys: int = 0
     warnings: tuple[str, ...] = ()
     positions: tuple[History, ...] = ()
@@ -64,6 +66,7 @@ class BootstrapRecord:
             self,
             state=report.state,
             backup=self.backup or report.backup,
+            written_at=report.written_at,
             keys=report.keys,
             warnings=report.warnings,
             positions=report.positions,

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from valkeyctl.agent.server.rdb import RDB_HEADER_BYTES, parse_rdb_header
 from valkeyctl.agent.source.connection import read_password, tls_context
 from valkeyctl.backup.dataset import Dataset
+from valkeyctl.backup.dumps import written_at
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.selection import find_backup
@@ -153,11 +154,13 @@ def _secret(forwarder: Forwarder, reference: SecretKeyRef) -> str:
 
 
 def _estimate_rdb(storage: Storage, path: str) -> Estimate:
-    """Return the file's size, and the memory that its server used. The header has no key count."""
-    size = format_bytes(storage.size(path))
+    """Return the file's size and time, and the memory that its server used. The header has no key count."""
+    summary = f"a file of {format_bytes(storage.size(path))}"
     with closing(storage.read(path, RDB_HEADER_BYTES)) as chunks:
-        used = parse_rdb_header(next(chunks, b"")).used_memory
-    if used is None:
-        return Estimate(f"a file of {size}", None)
+        start = next(chunks, b"")
+    if time := written_at(start):
+        summary += f", written at {time}"
+    if (used := parse_rdb_header(start).used_memory) is None:
+        return Estimate(summary, None)
     dataset = Dataset(server="", shards=1, databases={}, memory_bytes=used)
-    return Estimate(f"a file of {size}, from a server that used {format_bytes(used)}", dataset)
+    return Estimate(f"{summary}, from a server that used {format_bytes(used)}", dataset)

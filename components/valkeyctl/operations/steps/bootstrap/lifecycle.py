@@ -210,6 +210,7 @@ class BootstrapPhase:
             planned,
             state=BootstrapState.VERIFIED,
             backup=backup,
+            written_at=result.get("writtenAt", ""),
             keys=result["copiedKeys"],
             warnings=tuple(result["warnings"]),
             positions=tuple(decode(History, position) for position in result.get("positions", ())),
@@ -269,7 +270,8 @@ class BootstrapPhase:
         selected = "" if record.backup in record.origin else f"{record.backup}, "
         amount = f"{pluralize(record.keys, 'key')} from " if record.keys else ""
         previous = f"; backup {record.safety_backup} has the previous data" if record.safety_backup else ""
-        message = f"restored {amount}{record.origin} ({selected}{when}){previous}"
+        written = f", written at {record.written_at}" if record.written_at else ""
+        message = f"restored {amount}{record.origin}{written} ({selected}{when}){previous}"
         self.context.log(message)
         self.context.reporter.record_history(EntryKind.RESTORE, message)
         for warning in record.warnings:
