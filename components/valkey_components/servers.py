@@ -59,7 +59,7 @@ from .config.versions import image_warnings, version_label
 from .inputs import Inputs
 from .manifests import rbac, workloads
 from .manifests.jobs.backup import backup_cron_job_spec, verify_cron_job_spec
-from .manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input, location_of
+from .manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input, location_of, restore_token
 from .manifests.metadata import Identity, selector, template_labels
 from .manifests.network import tls
 from .manifests.network.services import access_input
@@ -269,6 +269,7 @@ class Servers[ArgsT: Args]:
             allow_downtime=args.may_stop_pods,
             client_secret=field(lambda: {"secretName": self.password.name, "key": self.password.key}),
             has_bootstrap=args.bootstrap_job is not None,
+            restore_token=field(lambda: restore_token(args)),
             spec_digest=self.inputs.digest(),
         )
         return {**update, **checks}

@@ -66,6 +66,12 @@ def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | No
     )
 
 
+def restore_token(spec: InstanceSettings) -> str | None:
+    """Return `bootstrap.inPlace.token`, if the spec has one."""
+    in_place = spec.bootstrap_job and spec.bootstrap_job.in_place
+    return in_place.token if in_place else None
+
+
 def _names_backup_location(bootstrap: Bootstrap) -> bool:
     """Return whether the user wrote a location in `bootstrap.backup`. Call it before `with_default_storage`."""
     return bootstrap.backup is not None and bool(bootstrap.backup.places)

@@ -27,7 +27,7 @@ from valkeyctl.operations.check import (
     temporary_replicas,
     tls,
 )
-from valkeyctl.operations.check.persistence import deleted_claims, storage, volumes
+from valkeyctl.operations.check.persistence import deleted_claims, retained_data, storage, volumes
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.session import reading_once
 from valkeyctl.operations.observe.temporary_replicas import has_leftover_copies
@@ -86,6 +86,7 @@ SAFETY_CHECKS = (
     Check(deleted_claims.refuse_unless_movable, CHECK | CREATE | UPDATE, needs_servers=True),
     Check(deleted_claims.warn_of_deleted_claims, CHECK),
     Check(volumes.refuse_stale_claims, CHECK),
+    Check(retained_data.refuse_bootstrap, CHECK, needs_servers=True),
     Check(volumes.refuse_unsafe_plans, CHECK),
     Check(volumes.warn_of_unused_claims, CHECK, needs_servers=True),
     Check(temporary_replicas.check_obstacles, CHECK),

@@ -104,6 +104,7 @@ class CheckInputs(SharedInputs, DesiredState):
         agent_image: None if the tag of `agent.image` shows its Python. If it changes, a temporary Pod tests the image.
         dry_run_placement: The scheduling fields of those temporary Pods. A change causes no dry run.
         client_secret: The applications' password.
+        restore_token: `bootstrap.inPlace.token`, or "".
         sentinel_start: None unless a temporary server must test the image of the instance's own Sentinels.
         sentinel_storage: The volumes of the instance's own Sentinels, or None if it has no Sentinels of its own.
         credentials_until_downtime: The credentials that the running servers accept, if the update has a downtime.
@@ -128,6 +129,7 @@ class CheckInputs(SharedInputs, DesiredState):
     client_secret: SecretReference | None = None
     tls: TlsInputs | None = None
     has_bootstrap: bool = False
+    restore_token: str = ""
     sentinel_storage: Storage | None = None
     sentinel_start: SentinelStart | None = None
     allow_downtime: bool = False

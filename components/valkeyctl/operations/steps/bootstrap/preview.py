@@ -16,13 +16,15 @@ from valkeyctl.backup.restore.versions import has_relaxed_check, require_readabl
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
-from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.pods.volumes import claim_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout
-from valkeyctl.kube.records.status import read_kubernetes_cluster, read_status
+from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_kubernetes_cluster, read_status
+from valkeyctl.kube.retained_state import read_retained_state
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec, ClusterInputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, kube_client
@@ -46,7 +48,7 @@ def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: boo
     with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
         scope = kube_client(desired.ref), desired.namespace, desired.instance
         # One assignment, so that a failure of either read leaves both defaults.
-        status, lockout = read_status(*scope), read_lockout(*scope)
+        status, lockout = read_status(*scope) or _retained_status(scope[0], desired), read_lockout(*scope)
     record = plan_bootstrap(desired, status, lockout)
     if record is None or not record.is_active:
         is_fulfilled = record is not None and record.origin == spec.origin and spec.token in ("", record.token)
@@ -66,6 +68,13 @@ def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: boo
         if dataset := _preview_origin(desired, selected, log, action=action, capacity=_capacity(desired)):
             require_readable(dataset, desired.version, is_relaxed=has_relaxed_check(desired.live_settings))
         require_consent(desired, record, lockout)
+
+
+def _retained_status(api: Api, desired: AssignmentInputs) -> InstanceStatus | None:
+    """Return the status that `Preflight` will create from retained PVCs, or None. Raises KubeError."""
+    claims = [claim_name(pod_name(desired.instance, member)) for member in desired.members]
+    retained = read_retained_state(api, desired.namespace, claims) if desired.storage.size else {}
+    return parse_status({"metadata": {}, "data": retained}) if retained else None
 
 
 def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Engine) -> None:
