@@ -37,10 +37,12 @@ from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.settings import read_directives
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.labels import OVERRIDES_KEY
 from valkeyctl.kube.records.serialization import encode
 
 NAMESPACE, INSTANCE = "valkey", "sessions"
 CONFIG_MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"
+DECLARED = f"{CONFIG_MAPS}/sessions-declared"
 SECRET = f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-auth"
 SYSTEM_SECRET = f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-system"
 ROTATION = RotationTimeouts(grace_s=2.0, switch_s=20.0, deadline_s=60.0)
@@ -223,6 +225,8 @@ class SyncEnv:
                 (pod.folder / "config" / name).write_text(text)
             (pod.folder / "password").write_bytes(self.password)
             mount_secret(pod.folder / "system")
+            if record := (self.fake.objects.get(DECLARED) or {}).get("data", {}).get(OVERRIDES_KEY):
+                (pod.folder / OVERRIDES_KEY).write_text(record)
             replacements = {
                 'dir "/data"': f'dir "{pod.folder / "data"}"',
                 'port "6379"': f'port "{PORT}"',

@@ -102,6 +102,9 @@ def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
     eventually(lambda: env.pod.config_get("primaryauth") == SYSTEM_PASSWORDS[REPLICATION], lambda: env.logs)
     eventually(lambda: all(name in str(env.events()) for name in (POLICY, "primaryauth")), env.events)
     assert {(event["type"], event["reason"]) for event in env.events()} == {("Warning", "DriftReverted")}
+    (message,) = (event["message"] for event in env.events() if POLICY in event["message"])
+    assert f"{POLICY} from 'noeviction' to 'allkeys-lru'" in message
+    assert "valkeyctl config set sessions" in message
     assert SYSTEM_PASSWORDS[REPLICATION] not in env.logs + str(env.events())
 
 

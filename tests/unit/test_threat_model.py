@@ -9,6 +9,7 @@ BUILT_IN_USERS = "dataplane/test_acl_rules.py::test_each_user_has_only_its_own_p
 SENTINEL_CLIENTS = "integration/components/test_sentinel_script.py::test_client_user_has_read_only_access"
 AGENT_RBAC = f"{DEFAULT_CLUSTER}::test_agents_have_few_permissions"
 JOB_RBAC = f"{ATTACKERS}::test_jobs_read_no_secret_through_the_api"
+OVERRIDE_RBAC = "e2e/recovery/test_on_call.py::test_neither_an_agent_nor_a_job_may_write_the_record"
 
 #: The tests by attacker and claim. Their paths are relative to tests/.
 TESTS: dict[str, dict[str, list[str]]] = {
@@ -61,7 +62,7 @@ TESTS: dict[str, dict[str, list[str]]] = {
     },
     "Control of an agent": {
         "Read other Secrets, or create or delete Pods, through the API": [AGENT_RBAC],
-        "Write the desired state": [AGENT_RBAC],
+        "Write the desired state or an override": [AGENT_RBAC, OVERRIDE_RBAC],
         "With the admission policy: redirect another Service, or get another workload's Pod deleted": [
             f"{AGENT_WRITES}::test_admission_policy_denies_attacks_on_neighbors",
             f"{AGENT_WRITES}::test_admission_policy_denies_other_writes",
@@ -70,12 +71,14 @@ TESTS: dict[str, dict[str, list[str]]] = {
     "Control of a backup Job": {
         "Run write commands with its own password": [BUILT_IN_USERS],
         "Read Secrets through the API": [JOB_RBAC],
+        "Write an override": [OVERRIDE_RBAC],
     },
     "Control of a bootstrap Job": {
         "List or dump the instance's keys": [
             "integration/restore/test_instances.py::test_restore_user_cannot_read_or_administer",
         ],
         "Read Secrets through the API": [JOB_RBAC],
+        "Write an override": [OVERRIDE_RBAC],
     },
     "Write access to the backups' bucket or volume": {
         "Make retention delete a backup by adding manifests without their files": [

@@ -39,6 +39,7 @@ def _gauge(name: str, description: str) -> Gauge:
 _DRIFT_REVERTED = _counter("drift_reverted", "Manual changes to the server that the agent reverted.", "kind")
 CONFIG_DRIFT_REVERTED = _DRIFT_REVERTED.labels("config")
 ACL_DRIFT_REVERTED = _DRIFT_REVERTED.labels("acl")
+OVERRIDES_WAITING = _gauge("overrides_waiting", "Expired overrides that the server keeps, so that it loses no data.")
 RECONCILES = _counter("reconciles", "Reconciles that this agent attempted.", "outcome")
 RECONCILE_ERRORS = _counter("reconcile_errors", "Reconciles that could not repair the instance.")
 

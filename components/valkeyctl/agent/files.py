@@ -126,9 +126,10 @@ class AppliedConfig:
     run: Path
     spec_memory_limit: int | None = None
 
-    def initialize(self, config: Path, secret: Path, system_secret: Path) -> None:
+    def initialize(self, config: Path, secret: Path, system_secret: Path, overridden: str = "") -> None:
         """Initialize the files from the mounts: ConfigMap, password file and system Secret. Existing files are kept.
 
+        `overridden` are lines that follow the ConfigMap's live directives.
         Raises OSError if a mount is missing, and ValueError if a password is missing or empty.
         """
         if missing := [user for user in SERVER_USERS if not self.password_file(user).exists()]:
@@ -142,7 +143,7 @@ class AppliedConfig:
                 self.write_passwords(user, Passwords(password, previous, password, system.overlap(user, password)))
         if not (self.kept / _BASE).exists():
             settings = read_consistent((config / LIVE, config / BASE))
-            self.write_live(settings[config / LIVE].decode())
+            self.write_live(settings[config / LIVE].decode() + overridden)
             # Written last, because its existence marks both files as complete.
             replace_file(self.kept / _BASE, settings[config / BASE], durable=True)
 

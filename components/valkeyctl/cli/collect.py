@@ -94,6 +94,7 @@ from valkeyctl.kube.records.desired_state import (
     read_desired_state,
 )
 from valkeyctl.kube.records.history import HistoryEntry, parse_history
+from valkeyctl.kube.records.overrides import Override, read_overrides
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     parse_status,
@@ -105,6 +106,7 @@ from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.inputs.advisories import advisory_warnings
 from valkeyctl.operations.observe.limits import PodLimits, read_limits
+from valkeyctl.operations.observe.overrides import in_force
 from valkeyctl.operations.steps.pods.agents import check_agents
 from valkeyctl.operations.steps.pods.code import code_conditions
 from valkeyctl.operations.steps.pods.prefetch import observation_reads
@@ -260,6 +262,7 @@ class Overview:
         backup: The last good backup, or None if the instance has no backups.
         empty_restart: The warning that a shard has restarted without its data, or "".
         lost_writes: The warning that acknowledged writes were lost, or "".
+        overrides: The overrides that are in force.
         advisories: A warning for each vulnerable release that a server or Sentinel reports.
         unreachable: The servers and Sentinels that could not be queried.
     """
@@ -287,6 +290,7 @@ class Overview:
     backup: BackupOverview | None = None
     empty_restart: str = ""
     lost_writes: str = ""
+    overrides: Sequence[Override] = ()
     advisories: Sequence[str] = ()
     unreachable: Sequence[Unreachable] = ()
 
@@ -310,10 +314,19 @@ def overview(found: FoundInstance, transport: str, shared: Snapshot | None = Non
         partial(change_conditions, found.api, found.namespace, found.instance, found.owner),
         partial(backup_overview, found.api, found.namespace, found.instance, found.status or InstanceStatus("")),
         partial(read_pod_warnings, found.discovery),
+        partial(read_overrides, found.api, found.namespace, found.instance),
         lambda: _with_nodes(found.discovery, read_pod_states(found.discovery, found.desired.members)),
         *observation_reads(found.discovery, found.desired),
     ):
-        return _with_manual_changes(found, _overview(found, transport))
+        return _with_overrides(found, _with_manual_changes(found, _overview(found, transport)), transport)
+
+
+def _with_overrides(found: FoundInstance, current: Overview, transport: str) -> Overview:
+    try:
+        record = read_overrides(found.api, found.namespace, found.instance)
+    except KubeError as error:
+        return replace(current, problem=current.problem or f"cannot read the overrides: {error}")
+    return replace(current, overrides=in_force(record, found.discovery, partial(found.dialer, transport)))
 
 
 def _overview(found: FoundInstance, transport: str) -> Overview:

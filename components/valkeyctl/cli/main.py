@@ -19,14 +19,18 @@ from rich.text import Text
 
 from valkeyctl.backup.names import KEEP_DAYS, LATEST
 from valkeyctl.cli.options import (
+    NO_REASON,
+    AllowDataLoss,
     ConfigFile,
     Context,
     Destination,
+    Expiry,
     Instance,
     Json,
     Kubeconfig,
     Namespace,
     OptionalInstance,
+    Reason,
     Transport,
     Yes,
     parse_duration,
@@ -59,6 +63,9 @@ lazy from valkeyctl.cli.load.sample import connections
 lazy from valkeyctl.cli.load.stack_config import configured_slots, set_slots
 lazy from valkeyctl.cli.load.top import Top
 lazy from valkeyctl.cli.logs import InstanceLogs, print_log
+lazy from valkeyctl.cli.overrides.end import end_override
+lazy from valkeyctl.cli.overrides.hold import start_hold
+lazy from valkeyctl.cli.overrides.setting import SettingRequest, set_setting
 lazy from valkeyctl.cli.report import Report
 lazy from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, camel_case, exit_code_of, print_overviews
 lazy from valkeyctl.dataplane.errors import ValkeyctlError
@@ -76,6 +83,10 @@ app = typer.Typer(
 )
 backup_app = typer.Typer(no_args_is_help=True, description="Take, inspect, use and delete backups.")
 app.add_typer(backup_app, name="backup")
+config_app = typer.Typer(no_args_is_help=True, description="Change a server setting for a while.")
+app.add_typer(config_app, name="config")
+override_app = typer.Typer(no_args_is_help=True, description="End a hold, a setting or the avoidance of a node.")
+app.add_typer(override_app, name="override")
 
 _API_RETRY_S = 3.0
 _WATCH_INTERVAL_S = 2.0
@@ -379,6 +390,63 @@ def report(
     for problem in result.problems:
         typer.echo(f"warning: {problem}", err=True)
     typer.echo(f"Wrote {path}. It contains names, addresses and logs, so review it before you share it.")
+
+
+@app.command()
+def hold(
+    instance: Instance,
+    *,
+    duration: Expiry,
+    reason: Reason = NO_REASON,
+    yes: Yes = False,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Stop the agents' repairs and reverts for a while. Failover and the other protections of data stay on."""
+    with _exit_on_error():
+        start_hold(_find_one(instance, namespace, kubeconfig, context), duration, reason, yes=yes)
+
+
+@config_app.command("set")
+def set_config(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(description="A directive that CONFIG SET accepts, such as maxmemory.")],
+    value: Annotated[str, typer.Argument(description="Its value. Put a negative one last, after --.")],
+    *,
+    duration: Expiry,
+    reason: Reason = NO_REASON,
+    allow_data_loss: AllowDataLoss = False,
+    yes: Yes = False,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
+) -> None:
+    """Give all members another value of a setting for a while, with the checks of a preview."""
+    request = SettingRequest(
+        name=name, value=value, duration=duration, reason=reason, allow_data_loss=allow_data_loss, yes=yes
+    )
+    with _exit_on_error():
+        set_setting(_find_one(instance, namespace, kubeconfig, context), request, transport)
+
+
+@override_app.command("end")
+def end(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(description="hold, the name of a setting, or node/NAME.")],
+    *,
+    allow_data_loss: AllowDataLoss = False,
+    yes: Yes = False,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
+) -> None:
+    """End an override now. `status` lists the overrides."""
+    with _exit_on_error():
+        found = _find_one(instance, namespace, kubeconfig, context)
+        end_override(found, name, transport, allow_data_loss=allow_data_loss, yes=yes)
 
 
 @backup_app.command("create")

@@ -1,6 +1,7 @@
 """The arguments and options of the commands. Their validators raise `typer.BadParameter`."""
 
 import re
+from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -11,6 +12,9 @@ from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600}
 _MAX_LIFE_DAYS = 3650
+_MAX_OVERRIDE_HOURS = 168
+_MAX_REASON_LENGTH = 200
+NO_REASON = "no reason given"
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _STACK = re.compile(r"[\w.-]+(/[\w.-]+){0,2}")
 
@@ -66,6 +70,29 @@ def parse_life(value: str) -> int:
     return seconds
 
 
+def parse_expiry(value: str) -> timedelta:
+    """Return the duration of an override. A longer change belongs in the spec."""
+    duration = timedelta(seconds=parse_duration(value))
+    if duration > timedelta(hours=_MAX_OVERRIDE_HOURS):
+        raise typer.BadParameter(f"an override lasts at most {_MAX_OVERRIDE_HOURS}h. For longer, change the spec.")
+    return duration
+
+
+def validate_reason(value: str) -> str:
+    """Accept one short line."""
+    if not value.strip() or not value.isprintable() or len(value) > _MAX_REASON_LENGTH:
+        raise typer.BadParameter(f"the reason must be one line of 1 to {_MAX_REASON_LENGTH} characters.")
+    return value
+
+
+Expiry = Annotated[
+    timedelta,
+    typer.Option("--for", parser=parse_expiry, metavar="DURATION", description="How long it lasts, such as 12h."),
+]
+Reason = Annotated[
+    str, typer.Option(callback=validate_reason, description="Why, for the status, the previews and the history.")
+]
+AllowDataLoss = Annotated[bool, typer.Option("--allow-data-loss", description="Accept that keys are evicted.")]
 Instance = Annotated[str, typer.Argument(callback=validate_name, description="The name of the instance.")]
 OptionalInstance = Annotated[
     str | None,

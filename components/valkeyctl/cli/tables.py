@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
+from datetime import UTC, datetime
 from typing import Any, cast
 
 from rich.console import Console
@@ -65,6 +66,8 @@ def _show(console: Console, overview: Overview) -> None:
         console.print(Text(_source_line(overview.source)))
     if overview.backup:
         console.print(Text(overview.backup.describe()))
+    for override in overview.overrides:
+        console.print(Text(override.describe(overview.instance, datetime.now(UTC)), style="yellow"))
     causes = Causes(overview.unreachable)
     details = [(causes.state_once(text), style) for text, style in _detail_lines(overview)]
     if overview.members:

@@ -158,9 +158,14 @@ class Memory:
         return policy.startswith("allkeys-") or (policy.startswith("volatile-") and self.expiring > 0)
 
     @property
+    def is_full(self) -> bool:
+        """Return whether the usage is at `maxmemory`."""
+        return 0 < _FULL_RATIO * self.limit <= self.counted
+
+    @property
     def rejects_writes(self) -> bool:
         """Return whether memory is full and the policy has no key to evict."""
-        return not self.can_evict(self.policy) and 0 < _FULL_RATIO * self.limit <= self.counted
+        return self.is_full and not self.can_evict(self.policy)
 
 
 def parse_memory(info: Mapping[str, str]) -> Memory | None:

@@ -178,6 +178,21 @@ def limit_for_fork(resident: int, maxmemory: int, *, copied: float, buffered: fl
     return math.ceil(max(peak + min(peak / 7, _MAX_RESERVE), maxmemory + 4 * buffered) / _LIMIT_STEP) * _LIMIT_STEP
 
 
+def with_replication_buffer(overridden: Mapping[str, str], spec: Mapping[str, str], limit: int) -> dict[str, str]:
+    """Return the `overridden` directives, which include `maxmemory`, with the replicas' buffer limit for that value.
+
+    That buffer gets a share of the memory above `maxmemory`. A limit that the spec or an override sets is kept.
+    """
+    if not overridden[MAXMEMORY].isdecimal():
+        return dict(overridden)
+    output = buffer_limits(spec.get(OUTPUT_BUFFER_LIMIT, ""))
+    before, after = (MemoryBudget(limit, int(settings.get(MAXMEMORY, 0))) for settings in (spec, overridden))
+    if output.get("replica") != (str(before.replication_buffer), "0", "0"):
+        return dict(overridden)
+    output["replica"] = (str(after.replication_buffer), "0", "0")
+    return {OUTPUT_BUFFER_LIMIT: _format_limits(output), **overridden}
+
+
 def with_loan(settings: Mapping[str, str], spare: int, *, has_aof: bool) -> dict[str, str]:
     """Return `settings` with client buffers that may use `spare` bytes of `maxmemory`, unless `config` has set them.
 

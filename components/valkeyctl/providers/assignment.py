@@ -37,6 +37,7 @@ from valkeyctl.operations.report.change import SpecChange
 from valkeyctl.operations.report.consent import with_used_consent
 from valkeyctl.operations.report.drift import may_be_transformed, read_drift, read_drift_with_timeout
 from valkeyctl.operations.report.state import find_status, is_formed, is_ready, refuse_newer_state
+from valkeyctl.operations.steps.overrides import refuse_planned_update
 from valkeyctl.operations.steps.scale_in.shards import require_shard_drained
 from valkeyctl.operations.steps.teardown import begin_deletion
 from valkeyctl.operations.steps.updater import DriftObservation, DriftQuery, Topology
@@ -77,6 +78,8 @@ class AssignmentProvider(Provider):
             changes = self._has_drifted(olds, news, request)
         else:
             changes = self._preview_update(olds, news, request)
+            if changes:
+                refuse_planned_update(instance_ref_of(news))
         return dynamic.DiffResult(changes=changes, replaces=replaces)
 
     def on_update(self, olds: Props, news: Props, request: Request) -> Props:
@@ -106,12 +109,14 @@ class AssignmentProvider(Provider):
         begin_deletion(parse_inputs(props), request.engine, request.urn)
 
     def _has_drifted(self, olds: Props, news: Props, request: Request) -> bool:
-        """Return whether the refresh has found drift from the last update, and log the steps that would repair it."""
+        """Return whether the refresh has found drift or an override, and log the steps that would repair the drift."""
         observed = request.run.refreshed.get(request.key)
         if observed is None or changed(olds, news, input_keys()):
             return True
         preview.log_steps(SpecChange.of(olds, news), observed, request.engine)
-        return observed.needs_update(olds)
+        for line in observed.overrides:
+            request.engine.log_planned(line)
+        return observed.needs_update(olds) or bool(observed.overrides)
 
     def _preview_update(self, olds: Props, news: Props, request: Request) -> bool:
         """Log what an update would do, and return whether one is needed."""

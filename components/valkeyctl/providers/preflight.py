@@ -15,6 +15,7 @@ from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed, is_unkno
 from valkeyctl.operations.observe.temporary_replicas import has_leftover_copies
 from valkeyctl.operations.report.preflight import preview
 from valkeyctl.operations.steps.auth.secret_distribution import targets_of
+from valkeyctl.operations.steps.overrides import refuse_planned_update
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.resources.preflight import OBSERVED_KEYS
 from valkeyctl.providers.run import Request
@@ -90,8 +91,11 @@ class PreflightProvider(Provider):
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
         if replaces or is_unknown(without_digest(news)):
             return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
-        has_pending_steps = preview(_change(olds, news, request))
-        return dynamic.DiffResult(changes=differs or has_pending_steps, replaces=[])
+        change = _change(olds, news, request)
+        needs_update = preview(change) or differs
+        if needs_update and change.new.has_servers and not request.in_refresh:
+            refuse_planned_update(change.new)
+        return dynamic.DiffResult(changes=needs_update, replaces=[])
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
         """Record whether the instance is lost (see `is_lost`), and whether its extra copies still exist."""

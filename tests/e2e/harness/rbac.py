@@ -10,6 +10,7 @@ from tests.e2e.harness.kube import Kube, Object
 
 DEPLOYER = "valkey-deployer"
 PREVIEWER = "valkey-previewer"
+ON_CALL = "valkey-on-call"
 CLUSTER_ROLES = "/apis/rbac.authorization.k8s.io/v1/clusterroles"
 
 

@@ -318,6 +318,17 @@ spec:
         namespace: valkey
         severity: warning
         valkey_instance: carts
+    - alert: ValkeyOverrideExpired
+      annotations:
+        description: 'valkey/carts: the value in the spec would evict keys or reject writes; `valkeyctl status` names the setting.'
+        runbook_url: docs/runbook.md#valkeyoverrideexpired
+        summary: An expired override stays in force.
+      expr: max(valkey_agent_overrides_waiting{namespace="valkey", valkey_instance="carts", shard!=""}) > 0
+      for: 5m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: carts
     - alert: ValkeyEvictingKeys
       annotations:
         description: 'valkey/carts: {{ $value | humanize }} keys per second are evicted.'

@@ -1118,6 +1118,17 @@ spec:
         namespace: valkey
         severity: warning
         valkey_instance: queue
+    - alert: ValkeyOverrideExpired
+      annotations:
+        description: 'valkey/queue: the value in the spec would evict keys or reject writes; `valkeyctl status` names the setting.'
+        runbook_url: docs/runbook.md#valkeyoverrideexpired
+        summary: An expired override stays in force.
+      expr: max(valkey_agent_overrides_waiting{namespace="valkey", valkey_instance="queue", shard!=""}) > 0
+      for: 5m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: queue
     - alert: ValkeyEvictingKeys
       annotations:
         description: 'valkey/queue: {{ $value | humanize }} keys per second are evicted.'

@@ -11,13 +11,16 @@ import pytest
 from tests.dataplane.cluster_helpers import fail_over, observe_once, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS
 from tests.integration.agent.leader_env import DESIRED_STATE, LEASE, OWNER, PASSWORD, STATUS, LeaderEnv, PodFleet
+from tests.support.overrides import override, put_overrides
 from tests.support.timeouts import TIMEOUT_S
 from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkey_components.manifests.rbac import rules
 from valkeyctl.agent.reconcile import cluster
-from valkeyctl.agent.reconcile.lock import Outcome, ReconcileResult
+from valkeyctl.agent.reconcile.lock import Outcome, ReconcileLock, ReconcileResult
+from valkeyctl.agent.reconcile.placement import PlacementCheck
+from valkeyctl.agent.topology.cluster import ClusterReconcilePolicy
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
@@ -26,6 +29,7 @@ from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.kube.labels import ROLE_LABEL
 from valkeyctl.kube.leases.holder import this_process
 from valkeyctl.kube.leases.reconcile import RELEASE_REQUEST_ANNOTATION, LeaseRequest, LockTiming, acquire
+from valkeyctl.kube.records.overrides import OverrideKind
 from valkeyctl.kube.records.status import mark_destroying
 
 SPEC = ClusterSpec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)
@@ -95,6 +99,24 @@ def test_nothing_is_changed_unless_the_desired_state_allows_it(env: LeaderEnv) -
     env.publish_state(FORMED, self_heal=False)
     assert reconcile() is Outcome.DISABLED
     assert "cluster_known_nodes:1" in str(env.fleet.execute(LOCAL, "CLUSTER", "INFO"))
+
+
+def test_hold_postpones_a_repair_until_it_ends(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.HOLD_RETRY_S", 0.2)
+    put_overrides(formed.fake, override(OverrideKind.HOLD))
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "HARD")
+    agent = formed.agent()
+    lock = ReconcileLock(agent.local, agent.peers, ClusterReconcilePolicy(agent.environment))
+    spreading = lock.try_reconcile(agent.worker, after_others=True, missing_since={}, placement=PlacementCheck())
+    assert (spreading.outcome, spreading.outcome.settled) == (Outcome.ON_HOLD, False)
+    formed.fake.seen.clear()
+    agent.start()
+    eventually(lambda: Outcome.ON_HOLD.value in agent.log, lambda: agent.log)
+    assert LEASE not in {path for _, path in writes(formed)}
+    assert not ready(formed)
+
+    put_overrides(formed.fake, override(OverrideKind.HOLD, expired=True))
+    eventually(lambda: ready(formed), lambda: agent.log)
 
 
 def test_status_keeps_slots_of_shard_after_interrupted_scale_in(

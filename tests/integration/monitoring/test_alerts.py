@@ -73,6 +73,7 @@ def healthy(*, primary: bool) -> Series:
         USAGE: 120 * MIB,
         "valkey_agent_memory_limit_bytes": 200 * MIB,
         THROTTLE: 30,
+        "valkey_agent_overrides_waiting": 0,
         "valkey_agent_children_ended_total": 1,
         "redis_up": 1,
         "redis_cluster_slots_ok": 16384,
@@ -134,6 +135,9 @@ CASES = {
     "near the limit": Case(REPLICA, {"0-1": {USAGE: 190 * MIB}}, {"ValkeyMemoryNearLimit": "95%"}),
     "no limit": Case(REPLICA, {"*": {"valkey_agent_memory_limit_bytes": 0}}),
     "writes throttled": Case(REPLICA, {"0-0": {THROTTLE: rising(2)}}, {"ValkeyWritesThrottled": "carts-s0-0"}),
+    "override expired": Case(
+        REPLICA, {"0-1": {"valkey_agent_overrides_waiting": 1}}, {"ValkeyOverrideExpired": "would evict keys"}
+    ),
     "writes throttled briefly": Case(REPLICA, {"0-0": {THROTTLE: "0x30 5x9"}}),
     "fork ended": Case(
         REPLICA, {"0-1": {"valkey_agent_children_ended_total": "0x30 1x9"}}, {"ValkeyWritesThrottled": "carts-s0-1"}

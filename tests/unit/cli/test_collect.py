@@ -310,7 +310,7 @@ def test_json_output_has_stable_keys(api: Api, fake: FakeApi, run: Run) -> None:
         *("namespace", "instance", "phase", "conditions", "members", "advice", "todo", "failure", "failureOf", "busy"),
         "release",
         *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt", "lastFailover", "source"),
-        *("backup", "advisories", "emptyRestart", "lostWrites"),
+        *("backup", "advisories", "emptyRestart", "lostWrites", "overrides"),
     }
     assert set(observed[0]["members"][0]) == {
         *("pod", "role", "slots", "lag", "keys", "node", "zone", "version", "problem", "shard"),

@@ -31,6 +31,7 @@ ALERT_NAMES = (
     "ValkeyMemoryNearMaxmemory",
     "ValkeyMemoryNearLimit",
     "ValkeyWritesThrottled",
+    "ValkeyOverrideExpired",
     "ValkeyEvictingKeys",
     "ValkeyRejectingConnections",
     "ValkeyPersistenceFailing",
@@ -262,6 +263,14 @@ def _memory(scope: AlertScope) -> Iterator[_Alert]:
         "5m",
         "A server is close to its container's memory limit.",
         f"{_POD} uses {{{{ $value | humanizePercentage }}}} of its container's memory limit.",
+    )
+    yield _Alert(
+        "ValkeyOverrideExpired",
+        "warning",
+        f"max({series('valkey_agent_overrides_waiting')}) > 0",
+        "5m",
+        "An expired override stays in force.",
+        "the value in the spec would evict keys or reject writes; `valkeyctl status` names the setting.",
     )
     yield _Alert(
         "ValkeyWritesThrottled",

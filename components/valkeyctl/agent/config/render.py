@@ -10,6 +10,7 @@ import threading
 from collections.abc import Mapping
 
 from valkeyctl.agent.config import acl
+from valkeyctl.agent.config.overrides import initial_override_lines
 from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.agent.files import AppliedConfig, read_shared, read_text, replace_file
 from valkeyctl.agent.peers.desired_state import may_have_data
@@ -48,7 +49,8 @@ def write(environment: Environment, *, starting: bool = False) -> None:
     applied = AppliedConfig(environment.run, environment.spec_memory_limit)
     with _lock:
         try:
-            applied.initialize(environment.config, environment.secret, environment.system_secret)
+            overridden = initial_override_lines(environment)
+            applied.initialize(environment.config, environment.secret, environment.system_secret, overridden)
             if starting:
                 applied.set_lacks_data(lacks_data=may_have_data(environment))
             text = applied.base + applied.live + _memory_lines(applied)

@@ -27,6 +27,7 @@ from valkeyctl.agent.config.live import (
     unsupported_directives,
     version_of,
 )
+from valkeyctl.agent.config.overrides import OverrideSync
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.config.watches import Watches
@@ -36,6 +37,7 @@ from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, replication_info
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
+from valkeyctl.dataplane.model import one_line
 from valkeyctl.dataplane.settings import changed_settings, read_directives
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
@@ -110,7 +112,9 @@ class ConfigSync:
         self._changed = threading.Event()
         self._config_maps = Watches(local, "configmaps", self._changed)
         self._secrets = Watches(local, "secrets", self._changed)
-        self._config_map: dict[str, str] | None = None  # The ConfigMap's data.
+        self._spec: dict[str, str] | None = None  # The ConfigMap's data.
+        self._config_map: dict[str, str] | None = None  # The same, with the overridden settings.
+        self._overrides = OverrideSync(local, self._events)
         self._password = b""
         self._system_secret: SystemSecret | None = None
         self._passwords = PasswordSync(local, peers, timeouts)
@@ -170,11 +174,12 @@ class ConfigSync:
         received = self._config_maps.objects
         data: dict[str, str] = (received.get(config_name(instance)) or {}).get("data") or {}
         if LIVE in data:
-            self._config_map = data
+            self._spec = data
             self._users.desired = data.get(USERS, self._users.desired)
         desired_state = received.get(desired_state_name(instance))
         if (locked := parse_lockout(desired_state)) is not None:
             self._users.locked = locked
+        self._overrides.receive(desired_state)
         self._paused = published_paused(desired_state)
         self._connection_secrets.set_desired(desired_state)
 
@@ -207,6 +212,8 @@ class ConfigSync:
         in_sync = count_in_sync_replicas(info)
         try:
             self._passwords.sync(self._password, self._system_secret)
+            self._config_map = self._spec and self._overrides.apply_to(self._spec)
+            self._users.is_on_hold = self._overrides.is_on_hold
             started = process != self._process
             spec_changed = self._config_map is not None and self._config_map != self._tried
             refused = bool(self._refusal) and now - self._tried_at >= RETRY_S
@@ -214,12 +221,13 @@ class ConfigSync:
             if spec_changed or retry or check_due or started:
                 with self._local.connect() as link:
                     if started:
+                        self._users.on_server_start()
                         self._revert_drift(link, started=True)
                         self._process = process
                     if spec_changed or retry:
                         self._tried_at = now
                         self._apply_directives(link, in_sync)
-                    elif check_due and not self._paused:  # A pause sets directives that the ConfigMap may lack.
+                    elif check_due and self._may_revert:
                         self._revert_drift(link)
                         self._resync_if_needed(link)
                     if check_due:
@@ -238,6 +246,19 @@ class ConfigSync:
             # The server has the change, but its file does not. The next pass writes the file again.
             self._log.warning(SOURCE, f"cannot write the server's configuration files: {error}")
 
+    @property
+    def _may_revert(self) -> bool:
+        """Whether manual changes are reverted now. A pause sets directives that the ConfigMap may lack."""
+        return not self._paused and not self._overrides.is_on_hold
+
+    def _without_held_changes(self, link: ServerConnection, settings: Mapping[str, str]) -> Mapping[str, str]:
+        """Return `settings` without those that would only revert a manual change during a hold."""
+        if not self._overrides.is_on_hold:
+            return settings
+        before = self._applied.fit(read_directives(self._applied.live))
+        manual = changed_settings(before, config_get(link, before))
+        return {name: value for name, value in settings.items() if manual.get(name) != value}
+
     def _apply_directives(self, link: ServerConnection, in_sync: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
         data = self._config_map or {}
@@ -255,7 +276,8 @@ class ConfigSync:
             awaits_volume=VOLUME in data and not self._environment.has_volume,
         )
         try:
-            changed = config_set(link, listed_settings(link, self._applied.fit(desired.settings)))
+            fitted = listed_settings(link, self._applied.fit(desired.settings))
+            changed = config_set(link, self._without_held_changes(link, fitted))
         except ConfigSetError as error:
             self._tried = data
             self._awaited_replicas = 0
@@ -294,12 +316,16 @@ class ConfigSync:
         try:
             applied = listed_settings(link, self._applied.fit(read_directives(self._applied.live)))
             if started or self._drifted:
+                manual = config_get(link, applied)
                 changed = config_set(link, applied)
                 self._drifted = False
                 self._note_writable(changed)
-                restored = [f"{name} {value!r}" for name, value in changed.items()]
+                restored = [
+                    f"{name} from {one_line(manual.get(name, ''))!r} to {value!r}" for name, value in changed.items()
+                ]
                 if not started:
-                    self._report_drift(restored)
+                    command = f"valkeyctl config set {self._environment.instance} NAME VALUE --for 1h"
+                    self._report_drift(restored, f". To change a setting on all members, run `{command}`")
                 elif restored:
                     self._log.info(SOURCE, f"applied after a start or resize: {', '.join(restored)}")
             else:
@@ -349,10 +375,10 @@ class ConfigSync:
         self._log.warning(SOURCE, line)
         self._events.record(REFUSED_REASON, line)
 
-    def _report_drift(self, restored: Collection[str]) -> None:
+    def _report_drift(self, restored: Collection[str], advice: str = "") -> None:
         if restored:
             counters.CONFIG_DRIFT_REVERTED.inc()
-            self._events.warn(DRIFT_REASON, f"reverted a manual change: {', '.join(restored)}")
+            self._events.warn(DRIFT_REASON, f"reverted a manual change: {', '.join(restored)}{advice}")
 
 
 def _parse_string_map(text: str) -> dict[str, str]:

@@ -6,7 +6,7 @@ atomically, and closes only the connections of users that no longer exist or hav
 
 import threading
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from valkeyctl.agent import counters
 from valkeyctl.agent.config import acl
@@ -42,6 +42,7 @@ class UserSync:
     Attributes:
         desired: The `USERS` key of the ConfigMap, or None until it has been received.
         locked: Whether a restore locks clients out, or None until the desired-state ConfigMap has the key.
+        is_on_hold: Whether manual changes stay until the desired ACL changes.
     """
 
     def __init__(self, local: LocalMember, events: PodEvents, changed: threading.Event) -> None:
@@ -53,6 +54,7 @@ class UserSync:
         self._secrets = Watches(local, "secrets", changed)
         self.desired: str | None = None
         self.locked: bool | None = None
+        self.is_on_hold = False
         self._tried: str | None = None
         self._stored_locked: bool | None = None
         self._loaded: _Loaded | None = None
@@ -62,6 +64,11 @@ class UserSync:
     def stop(self) -> None:
         """Stop watching the Secrets."""
         self._secrets.stop()
+
+    def on_server_start(self) -> None:
+        """Make the next `sync` load the ACL despite a hold. The server may have started with the one for an AOF."""
+        if self.is_on_hold and self._loaded is not None:
+            self._loaded = replace(self._loaded, users={})
 
     def sync(self, link: ServerConnection, api: Api | None, *, periodic: bool) -> None:
         """Apply changed users and passwords, and revert manual changes to the ACL. Idempotent.
@@ -129,11 +136,15 @@ class UserSync:
                 cause = f"cannot read {' or '.join(user.keys)} from Secret {user.secret}"
                 self._events.warn(SECRET_MISSING_REASON, f"user {user.name} {effect}: {cause}")
 
+    def _may_keep(self, loaded: _Loaded, link: ServerConnection) -> bool:
+        """Return whether the server's users are those that were loaded, or a hold protects the changes to them."""
+        return bool(self.is_on_hold and loaded.users) or loaded.users == _by_name(link.execute(_LIST)[0])
+
     def _load(self, link: ServerConnection) -> None:
         """Run `ACL LOAD` if the desired ACL or the server's has changed since the last one."""
         env = self._environment
         loaded = self._loaded
-        if loaded == _Loaded(acl.render_acl_file(env), _by_name(link.execute(_LIST)[0])):
+        if loaded and loaded.text == acl.render_acl_file(env) and self._may_keep(loaded, link):
             return
         previous_text = loaded.text if loaded else read_shared(env.run / acl.ACL_FILE).decode(errors="replace")
         # Write the file even if the desired ACL is unchanged, because `ACL SAVE` may have overwritten it.

@@ -83,7 +83,7 @@ class ReconcileReporter[StateT: CommonState](Operation):
         return f"{names} may be healthy: an unfinished scale-in revoked the agents' access to them." if names else ""
 
     def check_interrupted(self) -> None:
-        """Raise if the reconcile must stop: on shutdown, a lost or requested Lease, or a changed desired state."""
+        """Raise if the reconcile must stop: on shutdown, a lost or requested Lease, a new spec or a hold."""
         self.context.worker.beat()
         if self.context.worker.stopping.is_set():
             raise ReconcileInterruptedError("the agent is shutting down")
@@ -93,6 +93,8 @@ class ReconcileReporter[StateT: CommonState](Operation):
             self._checked_at = time.monotonic()
             if current != self.state.published(formed=self.state.formed):
                 raise ReconcileInterruptedError("the desired state has changed")
+            if self.context.lock.hold is not None:
+                raise ReconcileInterruptedError("the instance is on hold")
             self.context.lease.check()
 
     def report(self, progress: Progress) -> None:

@@ -28,6 +28,8 @@ from valkeyctl.dataplane.model import Member
 POLL_TIMEOUT_S = 0.5
 LEASE_RETRY_S = 2.0
 """Seconds before the next attempt when another process holds the Lease."""
+HOLD_RETRY_S = 5.0
+"""The same during a hold. There is no backoff, so that the repairs resume soon after its end."""
 LOOKUP_MIN_BACKOFF_S, LOOKUP_MAX_BACKOFF_S = 1.0, 30.0
 """The bounds, in seconds, of the backoff between address lookups for peers that do not respond."""
 # Each series exists from the start, because `increase()` misses the first increment of a new one.
@@ -109,7 +111,10 @@ class Leader:
         if outcome is Outcome.LEASE_HELD:
             self._debouncer.postpone(now, LEASE_RETRY_S)
             return
-        self._debouncer.record_attempt(now, settled=outcome.settled)
+        if outcome is Outcome.ON_HOLD:
+            self._debouncer.postpone(now, HOLD_RETRY_S)
+        else:
+            self._debouncer.record_attempt(now, settled=outcome.settled)
         if outcome in (Outcome.UNCHANGED, Outcome.HEALED):
             self._changes.last = ""  # Log a recurrence of the same problem, and each completed reconcile.
         self._changes.write(str(result), warning=outcome.needs_attention)

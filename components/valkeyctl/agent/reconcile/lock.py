@@ -1,6 +1,7 @@
 """One attempt to reconcile under the reconcile Lease, and its outcomes."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
@@ -15,9 +16,10 @@ from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiNotFoundError
+from valkeyctl.kube.api.errors import ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.leases.reconcile import AgentLock, Lease, ensure_lease
-from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
+from valkeyctl.kube.records.desired_state import DesiredState, desired_state_path, parse_desired_state
+from valkeyctl.kube.records.overrides import Override, parse_overrides
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 
 SOURCE = "leader"
@@ -34,6 +36,7 @@ class Outcome(Enum):
     DESTROYING = "reconcile skipped: the instance is being destroyed"
     DISABLED = "reconcile skipped: self-healing is disabled; run `pulumi up` to repair the instance"
     PAUSED = "reconcile skipped: the instance is paused or being paused"
+    ON_HOLD = "reconcile postponed: the instance is on hold"
     NOT_A_MEMBER = "reconcile skipped: this member is not in the spec"
     OUTDATED = "reconcile skipped: this Pod's failover mode differs from the spec; run `pulumi up` to replace it"
     POSTPONED = "spreading the primaries postponed"
@@ -43,7 +46,7 @@ class Outcome(Enum):
     @property
     def settled(self) -> bool:
         """Return whether this agent has nothing left to report: the instance is healthy, or not its responsibility."""
-        return self not in (Outcome.LEASE_HELD, Outcome.POSTPONED, Outcome.INTERRUPTED, Outcome.FAILED)
+        return self not in (Outcome.LEASE_HELD, Outcome.ON_HOLD, Outcome.POSTPONED, Outcome.INTERRUPTED, Outcome.FAILED)
 
     @property
     def needs_attention(self) -> bool:
@@ -63,10 +66,12 @@ class ReconcileResult:
         return f"{self.outcome.value}: {self.cause}" if self.cause else self.outcome.value
 
 
-def skipped(state: DesiredState | None) -> ReconcileResult:
-    """Return the result for a desired state that is missing or does not allow agents to reconcile."""
+def skipped(state: DesiredState | None, hold: Override | None) -> ReconcileResult:
+    """Return the result for a desired state that is missing or does not allow agents to reconcile, or a hold."""
     if state is None:
         return ReconcileResult(Outcome.NO_DESIRED_STATE)
+    if hold is not None:
+        return ReconcileResult(Outcome.ON_HOLD, str(hold))
     return ReconcileResult(Outcome.PAUSED if state.paused else Outcome.DISABLED)
 
 
@@ -132,6 +137,8 @@ class ReconcileLock:
         self._lease = AgentLock(api, env.namespace, env.instance, pod=env.pod)
         self.desired_state: DesiredState | None = None
         """The desired state as it was last read."""
+        self.hold: Override | None = None
+        """The hold that was active at that time."""
 
     def try_reconcile(
         self,
@@ -148,8 +155,8 @@ class ReconcileLock:
         """
         # Check before acquiring the Lease, so that an instance without a desired state causes no write.
         state = self.read_desired_state()
-        if state is None or not state.may_heal:
-            return skipped(state)
+        if state is None or not state.may_heal or self.hold:
+            return skipped(state, self.hold)
         if self._local.environment.member not in state.members:
             # This member's shard is being added or removed. Leave it to `pulumi up` or the other agents.
             return ReconcileResult(Outcome.NOT_A_MEMBER)
@@ -178,8 +185,8 @@ class ReconcileLock:
         status = read_status(self._api, env.namespace, env.instance) or InstanceStatus("")
         if state is not None and status.destroying:
             return ReconcileResult(Outcome.DESTROYING)
-        if state is None or not state.may_heal:
-            return skipped(state)
+        if state is None or not state.may_heal or self.hold:
+            return skipped(state, self.hold)
         if not _has_desired_mode(env, state):
             return ReconcileResult(Outcome.OUTDATED)
         return self._policy.reconcile(context, state, status)
@@ -195,9 +202,13 @@ class ReconcileLock:
             return self._lease.try_acquire(after_others=after_others)
 
     def read_desired_state(self) -> DesiredState | None:
-        """Read the current desired state from the API server. Raises KubeError."""
+        """Read the current desired state and the `hold` from the API server. Raises KubeError."""
         env = self._local.environment
-        self.desired_state = read_desired_state(self._api, env.namespace, env.instance)
+        config_map = self._api.find(desired_state_path(env.namespace, env.instance))
+        self.desired_state = None if config_map is None else parse_desired_state(config_map, env.instance)
+        self.hold = None
+        with suppress(DesiredStateError):  # An invalid record has no expiry, so it must not stop the repairs.
+            self.hold = parse_overrides(config_map).hold(self._api.now())
         self._policy.on_desired_state(self._api, self.desired_state)
         return self.desired_state
 

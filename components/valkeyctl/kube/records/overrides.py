@@ -7,11 +7,12 @@ Nothing is written when an override expires: each reader compares the expiry wit
 """
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 
+from valkeyctl.dataplane.directives.eviction import tightens
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.api.client import Api
@@ -46,6 +47,7 @@ class Override:
     Attributes:
         subject: The directive of a setting, the Kubernetes node to avoid, or "" for a hold.
         value: The value of a setting, as `CONFIG GET` reports it.
+        spec_value: The value in the spec that a setting replaces, or None if the spec does not have the directive.
         author: The Kubernetes user who made the override.
         time: When the override was made, in RFC 3339 format, like `expires`.
     """
@@ -53,6 +55,7 @@ class Override:
     kind: OverrideKind
     subject: str = ""
     value: str = ""
+    spec_value: str | None = None
     author: str
     reason: str
     time: str
@@ -89,6 +92,33 @@ class Override:
     def is_active(self, now: datetime) -> bool:
         """Return whether the override has not expired yet."""
         return now < datetime.fromisoformat(self.expires)
+
+    @property
+    def may_wait(self) -> bool:
+        """Whether this is a setting that outlasts its expiry for as long as the spec's value would lose data."""
+        return self.kind is OverrideKind.SETTING and tightens(self.subject, self.value, self.spec_value)
+
+    def applies_to(self, spec: Mapping[str, str]) -> bool:
+        """Return whether the live directives of the spec still have the value that this setting replaces.
+
+        `pulumi up` changes that value only to adopt the override, which then ends with the same write.
+        """
+        return spec.get(self.subject) == self.spec_value
+
+    def end_command(self, instance: str) -> str:
+        """Return the command that ends the override."""
+        return f"valkeyctl override end {instance} {self.name}"
+
+    def describe(self, instance: str, now: datetime) -> str:
+        """Return the line for `status` and previews, for an override that is in force."""
+        return f"override: {self}" if self.is_active(now) else self.describe_wait(instance)
+
+    def describe_wait(self, instance: str) -> str:
+        """Return the line for a setting that has expired, but is still in force."""
+        return (
+            f"an expired override stays, because the spec's {self.spec_value!r} may evict keys or reject writes: "
+            f"{self}. Adopt it in the spec, delete keys, or run `{self.end_command(instance)}`"
+        )
 
     def __str__(self) -> str:
         return f"{self.effect} until {self.expires}, by {one_line(self.author)}: {one_line(self.reason)}"

@@ -58,6 +58,7 @@ from valkeyctl.operations.steps.data_loss import report_new_losses
 from valkeyctl.operations.steps.manual_changes import disown_template_defaults
 from valkeyctl.operations.steps.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.steps.memory.resize import Resizer
+from valkeyctl.operations.steps.overrides import refuse_during_hold, remove_ended_overrides
 from valkeyctl.operations.steps.pods.agents import replace_rejected_tokens
 from valkeyctl.operations.steps.pods.code import CodeStore
 from valkeyctl.operations.steps.pods.egress import EgressWatch
@@ -306,12 +307,13 @@ def _lock_instance(
 ) -> Generator[UpdateContext]:
     """Hold the instance's Lease, and provide the context of the update.
 
-    Raises ChangeRefusedError if the instance was lost, and would be recreated without its data.
+    Raises ChangeRefusedError if the instance is on hold, or was lost and would be recreated without its data.
     """
     ref = desired.ref
     discovery = WatchedDiscovery(api, ref.namespace, ref.instance, desired.port)
     with closing(discovery), ExitStack() as cleanup:
         lease = cleanup.enter_context(hold_update_lease(api, ref, engine))
+        refuse_during_hold(api, ref)
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, ref.namespace, ref.instance)
         if has_never_had_data(previous, formed=formed):
@@ -360,6 +362,7 @@ def _finish(desired: AssignmentInputs, context: UpdateContext) -> None:
     settings = (desired.settings or {}).get("restart", {})
     requirements = LoadRequirements.of(settings, desired.modules, cluster=desired.architecture == CLUSTER)
     write_load_requirements(context.api, desired.namespace, desired.instance, requirements)
+    remove_ended_overrides(desired, context.discovery, context.engine)
     write_finished(context.api, desired.namespace, desired.instance)
     # Only now have the members stopped redirecting clients to these ports.
     release_node_ports(desired, context.api)

@@ -19,6 +19,7 @@ from valkeyctl.operations.check import (
     mutations,
     neighbors,
     open_users,
+    overrides,
     pod_templates,
     port_forward,
     prefetch,
@@ -78,6 +79,8 @@ IDENTITY_CHECKS = (
 #: The checks that the change is safe. They depend on whether it has a downtime.
 SAFETY_CHECKS = (
     Check(port_forward.require_permission, CHECK),  # Before the checks that query the servers.
+    Check(overrides.warn_of_overrides, PARTIAL_CHECK | CHECK, needs_servers=True),
+    Check(overrides.refuse_conflicts, CHECK | CREATE | UPDATE, needs_servers=True),
     Check(immutable.refuse_topology_change, CHECK, needs_servers=True),  # Before the volumes, whose fix would not help.
     Check(immutable.refuse_primary_name_change, CHECK, needs_servers=True),
     Check(checks.refuse_orphan_removal, CHECK),  # Before the checks that treat orphaned Pods as missing.

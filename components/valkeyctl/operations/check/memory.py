@@ -5,13 +5,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.cluster.slots.capacity import (
-    DEFAULT_POLICY,
-    MAXMEMORY_POLICY,
     OverfullShard,
     capacity_warning,
     describe_overfull,
 )
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.directives.eviction import DEFAULT_POLICY, MAXMEMORY_POLICY
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for

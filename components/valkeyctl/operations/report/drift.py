@@ -21,11 +21,13 @@ from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
 from valkeyctl.kube.records.lockout import parse_lockout
+from valkeyctl.kube.records.overrides import read_overrides
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.stray_endpoints import find_stray_slices
 from valkeyctl.operations.inputs.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.inputs.session import dialer_of, kube_client, read_published_state, reading_once
 from valkeyctl.operations.observe.instance import observe_pods
+from valkeyctl.operations.observe.overrides import in_force
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT
 from valkeyctl.operations.observe.release import release_after_update
 from valkeyctl.operations.observe.temporary_replicas import read_temporary_replicas
@@ -97,6 +99,7 @@ def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
             is_paused = topology.desired.paused
             observation = _compare_paused(topology, api) if is_paused else _compare_running(topology, status, query)
             stray = _describe_stray_endpoints(topology.desired, api)
+            overrides = _describe_overrides(topology.desired, api)
     except ValkeyctlError as error:
         # All other outputs keep their last known values.
         outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])
@@ -114,7 +117,15 @@ def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
     if stray:
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *stray))
-    return replace(observation, published=published)
+    return replace(observation, published=published, overrides=overrides)
+
+
+def _describe_overrides(desired: AssignmentInputs, api: Api) -> tuple[str, ...]:
+    ref = desired.ref
+    record = read_overrides(api, ref.namespace, ref.instance)
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance, ref.port)
+    overrides = in_force(record, discovery, partial(dialer_of, ref, api))
+    return tuple(override.describe(ref.instance, api.now()) for override in overrides)
 
 
 def _describe_stray_endpoints(desired: AssignmentInputs, api: Api) -> list[PlanLine]:

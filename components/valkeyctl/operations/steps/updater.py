@@ -86,6 +86,7 @@ class DriftObservation:
         rollout: Descriptions of the Pod replacements and switchovers that an update would perform, in order.
         data_loss: The data loss that blocks an update unless `allowDataLoss` is set.
         promotion: The preview lines that even a changed spec does not hide, for steps that promote or may lose data.
+        overrides: A line for each override that is in force. They are drift, but no reason for an update.
         outputs: The resource's outputs.
         tolerance: The condition `FaultTolerant`, if it applies. It is no output, because it changes without drift.
     """
@@ -100,6 +101,7 @@ class DriftObservation:
     data_loss: Blocked | None = None
     promotion: str = ""
     migration: MigrationEstimate = field(default_factory=MigrationEstimate)
+    overrides: tuple[str, ...] = ()
     outputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
     tolerance: tuple[Condition, ...] = ()
 

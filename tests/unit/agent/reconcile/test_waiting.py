@@ -11,6 +11,7 @@ from valkeyctl.agent.reconcile.lock import Outcome, ReconcileLock, ReconcileResu
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.leases.reconcile import LockTiming
+from valkeyctl.kube.records.overrides import Overrides
 
 ME = Member(0, 0)
 HEALTHY = HealthResult((), frozenset({ME}), Role.PRIMARY)
@@ -30,7 +31,8 @@ class Waiter:
         self.repair = Mock(return_value=ReconcileResult(Outcome.HEALED))
         monkeypatch.setattr(leader, "time", self._clock)
         monkeypatch.setattr("valkeyctl.kube.leases.reconcile.time", self._clock)
-        monkeypatch.setattr("valkeyctl.agent.reconcile.lock.read_desired_state", self.read_state)
+        monkeypatch.setattr("valkeyctl.agent.reconcile.lock.parse_desired_state", self.read_state)
+        monkeypatch.setattr("valkeyctl.agent.reconcile.lock.parse_overrides", lambda _: Overrides())
         monkeypatch.setattr(ReconcileLock, "_reconcile", self.repair)
         self._policy = Mock(labels_own_pod=False)
         local = Mock(api=lambda: api, environment=Mock(member=ME, namespace="valkey", instance="sessions"))

@@ -21,6 +21,7 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.directives.eviction import DEFAULT_POLICY, MAXMEMORY_POLICY
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.model import MAX_SHARDS, ClusterSpec, Member
 from valkeyctl.dataplane.operation import Operation
@@ -30,11 +31,8 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import ClusterView
 
 MAXMEMORY = "maxmemory"
-MAXMEMORY_POLICY = "maxmemory-policy"
 OVERFULL_RATIO = 1.03
 """The multiple of `maxmemory` above which an estimate certainly does not fit."""
-DEFAULT_POLICY = "noeviction"
-"""Valkey's default `maxmemory-policy`."""
 _MAX_SHOWN = 4
 _UNKNOWN = Memory(0, "")
 

@@ -9,13 +9,15 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 
 from valkeyctl.dataplane.auth.acl import render_users
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.connection.client import Client, Dialer
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, parse_info
-from valkeyctl.dataplane.model import Endpoint
+from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
 from valkeyctl.kube.pods.variables import escape_dollars
@@ -23,6 +25,7 @@ from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.instance import StartInputs
 from valkeyctl.operations.inputs.session import dialer_of
+from valkeyctl.operations.observe.servers import read_servers
 from valkeyctl.operations.steps.auth.user_check import RulesRejectedError, rules_rejected, try_rules
 from valkeyctl.operations.steps.config.dry_run_job import (
     DRY_RUN_TIMEOUT_S,
@@ -49,7 +52,8 @@ def dry_run_config(change: Change) -> None:
     """
     old = change.old
     new = change.as_pause
-    settings = new.live_settings if new.live_settings != old.live_settings else {}
+    # An unchanged directive may be overridden, and the test would undo that for a moment.
+    settings = {name: value for name, value in new.live_settings.items() if value != old.live_settings.get(name)}
     restarts = new.start is not None and new.start != old.start
     users = [user for user in new.users if restarts or user not in old.users]
     # The new servers may know commands that the running ones reject, so only the Job can test the users for them.
@@ -69,6 +73,22 @@ def dry_run_sentinel_image(change: Change) -> None:
     if start and (tested is None or start.image != tested.image):
         defaults = replace(new, settings={}, dry_run_placement=start.placement)
         _test_in_job(defaults, StartInputs(start.image), (), change.engine)
+
+
+def dry_run_setting(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint], name: str, value: str) -> bool:
+    """Test a live directive on one server, and revert it. Prefers a replica, because it takes no client writes.
+
+    Returns whether a server completed the test. Raises ConfigRejectedError.
+    """
+    servers = read_servers(pool, endpoints)
+    if not servers:
+        return False
+    member = min(servers, key=lambda candidate: servers[candidate].is_primary)
+    outcome = pool.each({member: endpoints[member]}, partial(_try_settings, settings={name: value}))[member]
+    if isinstance(outcome, ConfigRejectedError):
+        outcome.remedy = "Pass another value."
+        raise outcome
+    return outcome is None
 
 
 def _test_on_running_server(new: PreflightInputs, settings: Mapping[str, str], users: Sequence[UserSpec]) -> bool:

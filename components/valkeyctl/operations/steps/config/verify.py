@@ -12,7 +12,7 @@ from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
+from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, OUTPUT_BUFFER_LIMIT
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES, STALE_READS_DIRECTIVE, changed_settings, parse_config_get
@@ -22,6 +22,7 @@ from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import REFUSED_REASON
 from valkeyctl.kube.pods.state import read_pod_states
+from valkeyctl.kube.records.overrides import read_overrides
 from valkeyctl.kube.secrets import read_user_secret
 from valkeyctl.operations.inputs.session import AnySession
 from valkeyctl.operations.observe.limits import PodLimits, is_lower, read_limits
@@ -91,6 +92,10 @@ def _query[T](
 def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Difference]:
     """Run `CONFIG GET` on every member, and return the directives that differ from those for its Pod's memory limit."""
     limits = read_limits(session.discovery)
+    overrides = read_overrides(session.api, session.ref.namespace, session.ref.instance)
+    overridden = {one.subject for one in overrides.settings if one.applies_to(session.desired.live_settings)}
+    if MAXMEMORY in overridden:
+        overridden.add(OUTPUT_BUFFER_LIMIT)  # See `with_replication_buffer`.
 
     def config_get(connection: Client) -> Mapping[str, str]:
         (reply,) = raise_errors(connection.execute([("CONFIG", "GET", *{*session.desired.live_settings, *DIRECTIVES})]))
@@ -103,6 +108,8 @@ def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Diff
             continue
         limit = limits.get(member, PodLimits())
         for name, value in changed_settings(limit.fit(session.desired.live_settings), actual).items():
+            if name in overridden:
+                continue
             if name == STALE_READS_DIRECTIVE and actual.get(name) == "no":
                 continue  # The agent keeps it off on a member without data, such as a cluster node without slots.
             if name in OBSOLETE_DIRECTIVES and name not in actual:

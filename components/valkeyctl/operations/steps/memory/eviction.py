@@ -5,9 +5,10 @@ The agents apply the lower `maxmemory` to the old Pods, whose servers then evict
 rewritten after the eviction, also if the user deleted the keys. An RDB file is saved when the server stops.
 """
 
-from valkeyctl.dataplane.cluster.slots.capacity import DEFAULT_POLICY, MAXMEMORY_POLICY, OVERFULL_RATIO
+from valkeyctl.dataplane.cluster.slots.capacity import OVERFULL_RATIO
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Milestone
+from valkeyctl.dataplane.directives.eviction import DEFAULT_POLICY, MAXMEMORY_POLICY
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.memory_budget import MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Member
