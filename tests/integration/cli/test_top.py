@@ -142,3 +142,28 @@ def test_every_shard_of_a_cluster_is_sampled(fake: FakeApi, version: str, tmp_pa
         assert not {f"sessions-{member}" for member in primaries} & set(report["pods"])
         assert report["largest"][0]["key"] == "report"
         assert {one["prefix"]: one["keys"] for one in report["prefixes"]} == {"user:": 3000, "": 1}
+
+
+@each_version
+def test_small_sample_of_a_cluster_finds_a_prefix_with_a_hash_tag(
+    fake: FakeApi, version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with running(fake, version) as env:
+        env.publish()
+        add_operator(env.fleet, cluster=True)
+        outs = env.create(credentials=OPERATOR)
+        with valkey.ValkeyCluster(env.fleet.servers[env.primary(outs, 0)].address, PORT, password=PASSWORD) as client:
+            client.mset_nonatomic({f"session:{number}": "x" * 20 for number in range(20_000)})
+            client.eval(FILL, 1, "bull:{emails}:", 20_000, 1000)
+            client.eval(FILL, 1, "video:{1}:", 200, 10_000)
+
+        def sample() -> dict:
+            return json.loads(valkeyctl(fake, tmp_path, "top", "--keys", "--duration", "1m", "--json").stdout)["keys"]
+
+        eventually(lambda: sample()["sampled"] == 40_200)
+        monkeypatch.setattr(keys, "_MAX_KEYS", 3000)
+        report = sample()
+        assert (report["total"], report["sampled"] < 5000) == (40_200, True)
+        estimates = {one["prefix"]: one["keys"] for one in report["prefixes"]}
+        assert list(estimates) == ["bull:{emails}:", "video:{1}:", "session:"]
+        assert list(estimates.values()) == pytest.approx([20_000, 200, 20_000], rel=0.05)

@@ -4,7 +4,8 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.cli.load.clients import Connection, PodNames, largest_groups
-from valkeyctl.cli.load.keys import DatabaseSample, Key, by_prefix
+from valkeyctl.cli.load.key_scan import Key, KeySample
+from valkeyctl.cli.load.keys import by_prefix
 from valkeyctl.cli.load.slow_log import Activity, Entry, application_entries
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import Api
@@ -54,7 +55,7 @@ def test_clients_are_named_as_far_as_rbac_allows(fake: FakeApi, api: Api) -> Non
 def test_prefixes_are_extrapolated_but_a_huge_key_is_not() -> None:
     carts = [Key(b"user:%d:cart" % number, b"hash", 100, 5000 if number % 4 else -1, -1) for number in range(1000)]
     huge = Key(b"log:all", b"list", 10**9, -1, -1)
-    prefixes = by_prefix([DatabaseSample("cache-s0-1", 0, 100_001, [*carts, huge])])
+    prefixes = by_prefix([KeySample("cache-s0-1", 0, 100_001, [*carts, huge])])
     assert [(one.prefix, one.keys, one.size_bytes, one.without_ttl) for one in prefixes] == [
         ("log:", 1, 10**9, 1),
         ("user:", 100_000, 10**7, 0.25),
@@ -63,5 +64,11 @@ def test_prefixes_are_extrapolated_but_a_huge_key_is_not() -> None:
 
 def test_keys_of_a_module_are_extrapolated_without_a_size() -> None:
     documents = [Key(b"order:%d" % number, b"ReJSON-RL", -1, -1, -1) for number in range(100)]
-    (prefix,) = by_prefix([DatabaseSample("cache-s0-1", 0, 50_000, documents)])
+    (prefix,) = by_prefix([KeySample("cache-s0-1", 0, 50_000, documents)])
     assert (prefix.prefix, prefix.keys, prefix.size_bytes) == ("order:", 50_000, 0)
+
+
+def test_slot_with_only_huge_keys_is_extrapolated() -> None:
+    small = KeySample("cache-s0-1", 0, 100_000, [Key(b"session:%d" % n, b"string", 100, -1, -1) for n in range(1000)])
+    large = KeySample("cache-s0-1", 0, 500, [Key(b"video:%d" % n, b"string", 10**6, -1, -1) for n in range(10)])
+    assert [(one.prefix, one.keys) for one in by_prefix([small, large])] == [("video:", 500), ("session:", 100_000)]

@@ -1,8 +1,4 @@
-"""`valkeyctl top --keys`: the largest and hottest keys, and the memory by prefix, from a sample with a time budget.
-
-No command reads a value or visits all elements of a key. Sources: https://valkey.io/commands/memory-usage/ and
-https://valkey.io/commands/object-freq/.
-"""
+"""`valkeyctl top --keys`: the largest and hottest keys, and the memory by prefix, from a sample with a time budget."""
 
 import heapq
 import math
@@ -15,6 +11,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple, cast
 
+from valkeyctl.cli.load.key_scan import NAME_BYTES, UNKNOWN, Key, KeySample, sample_server
 from valkeyctl.cli.load.sample import Sample, ServerSample
 from valkeyctl.cli.load.slow_log import escape
 from valkeyctl.dataplane.connection.client import Client, raise_errors
@@ -27,54 +24,11 @@ _SHOWN = 10
 _MAX_KEYS = 1_000_000
 """The limit of the sample of all servers, which bounds the memory of this process."""
 _MAX_BUDGET_S = 3600.0
-_KEYS_PER_REQUEST = 250
 _REPLY_TIMEOUT_S = 20.0
-_NAME_BYTES = 128
-"""The bytes that are shown of a name. The script returns one more, which reveals a longer name."""
 _PART = re.compile(rb"[^:._/|-]*[:._/|-]")
 _MAX_PARTS = 6
 _SIGNIFICANT = 0.05
 """The share of a sample from which a longer prefix gets a row of its own, and a single key is not extrapolated."""
-_UNKNOWN = -1
-# One short script per request, so that the server runs other clients' commands in between. `MEMORY USAGE` estimates
-# a built-in type from five elements, while a module may visit the whole value.
-_SAMPLE_KEYS = f"""#!lua flags=no-writes,allow-stale,allow-cross-slot-keys
-local built_in = {{string = true, list = true, set = true, zset = true, hash = true, stream = true}}
-local page = server.call('SCAN', ARGV[1], 'COUNT', {_KEYS_PER_REQUEST})
-local result = {{}}
-for _, key in ipairs(page[2]) do
-  local kind = server.call('TYPE', key).ok
-  if kind ~= 'none' then
-    local last = #result
-    result[last + 1] = string.sub(key, 1, {_NAME_BYTES + 1})
-    result[last + 2] = kind
-    result[last + 3] = built_in[kind] and server.call('MEMORY', 'USAGE', key) or {_UNKNOWN}
-    result[last + 4] = server.call('PTTL', key)
-    result[last + 5] = ARGV[2] == '1' and server.call('OBJECT', 'FREQ', key) or {_UNKNOWN}
-  end
-end
-return {{page[1], result}}
-"""
-
-
-class Key(NamedTuple):
-    """The script's result for one key. Each number is -1 if the key has no such value, or if it was not measured."""
-
-    name: bytes
-    type: bytes
-    size_bytes: int
-    ttl_ms: int
-    frequency: int
-
-
-@dataclass(frozen=True)
-class DatabaseSample:
-    """Some keys of one database of one server. `total` is the number of all its keys."""
-
-    pod: str
-    database: int
-    total: int
-    keys: Sequence[Key]
 
 
 @dataclass(frozen=True)
@@ -135,7 +89,7 @@ def sample_keys(
         raise ValkeyctlError("cannot sample the keys", cause="no member responds", remedy="Run `valkeyctl status`.")
     budget_s = min(budget_s, _MAX_BUDGET_S)
     turns = math.ceil(len(selected) / MAX_PARALLEL)
-    query = partial(_sample_server, budget_s=budget_s / turns, limit=_MAX_KEYS // len(selected), counting=counting)
+    query = partial(sample_server, budget_s=budget_s / turns, limit=_MAX_KEYS // len(selected), counting=counting)
     started_at = time.monotonic()
     replies = pool.slow_pool(budget_s + _REPLY_TIMEOUT_S).each(selected, query)
     seconds = time.monotonic() - started_at
@@ -145,11 +99,11 @@ def sample_keys(
             errors[0].remedy = "Upgrade the instance to the release of `valkeyctl`, with `pulumi up`."
         raise errors[0]
     samples = {member: reply for member, reply in replies.items() if not isinstance(reply, ValkeyctlError)}
-    sizes = [database for member in sources for database in samples.get(member, ())]
-    accesses = [database for member in counting for database in samples.get(member, ())]
+    sizes = [sample for member in sources for sample in samples.get(member, ())]
+    accesses = [sample for member in counting for sample in samples.get(member, ())]
     return KeyReport(
-        sampled=sum(len(database.keys) for database in sizes),
-        total=sum(database.total for database in sizes),
+        sampled=sum(len(sample.keys) for sample in sizes),
+        total=sum(sample.total for sample in sizes),
         seconds=seconds,
         pods=[endpoints[member].pod for member in sources if member in samples],
         largest=_highest(sizes, "size_bytes"),
@@ -172,44 +126,14 @@ def _counts_accesses(server: ServerSample) -> bool:
     return server.info["maxmemory_policy"].endswith("-lfu")
 
 
-def _sample_server(client: Client, budget_s: float, limit: int, counting: Collection[Member]) -> list[DatabaseSample]:
-    """Scan a server's databases in turns, until their end, the end of the budget, or `limit` keys."""
-    ends_at = time.monotonic() + budget_s
-    info = parse_info(client.call(("INFO", "cluster", "keyspace")))
-    if info["cluster_enabled"] == "1":
-        client.call(("READONLY",))
-    totals = {int(name.removeprefix("db")): count for name, count in keys_by_database(info).items()}
-    found = {database: list[Key]() for database in totals}
-    with_frequency = int(client.endpoint.member in counting)
-    cursors = deque((database, b"0") for database in totals)
-    while cursors and sum(map(len, found.values())) < limit:
-        database, cursor = cursors.popleft()
-        replies = client.execute([("SELECT", database), ("EVAL_RO", _SAMPLE_KEYS, 0, cursor, with_frequency)])
-        cursor, fields = cast("tuple[bytes, list[Any]]", raise_errors(replies)[1])
-        width = len(Key._fields)
-        found[database] += (Key(*fields[start : start + width]) for start in range(0, len(fields), width))
-        if cursor != b"0":
-            cursors.append((database, cursor))
-        if time.monotonic() >= ends_at:
-            break
-    unfinished = {database for database, _ in cursors}
-    return [
-        # A complete scan is exact, even if keys have expired or been added since `INFO`.
-        DatabaseSample(client.endpoint.pod, database, max(len(keys), totals[database]), keys)
-        if database in unfinished
-        else DatabaseSample(client.endpoint.pod, database, len(keys), keys)
-        for database, keys in found.items()
-    ]
-
-
-def _highest(samples: Sequence[DatabaseSample], attribute: str) -> list[KeyLoad]:
+def _highest(samples: Sequence[KeySample], attribute: str) -> list[KeyLoad]:
     """Return the keys with the highest known value of an attribute of `Key`."""
     value = attrgetter(attribute)
     # `SCAN` can return a key twice.
     best = [(key, sample) for sample in samples for key in dict.fromkeys(heapq.nlargest(_SHOWN, sample.keys, value))]
     return [
         KeyLoad(
-            escape(key.name[:_NAME_BYTES]) + ("..." if len(key.name) > _NAME_BYTES else ""),
+            escape(key.name[:NAME_BYTES]) + ("..." if len(key.name) > NAME_BYTES else ""),
             sample.pod,
             sample.database,
             key.type.decode(),
@@ -218,7 +142,7 @@ def _highest(samples: Sequence[DatabaseSample], attribute: str) -> list[KeyLoad]
             frequency=None if key.frequency < 0 else key.frequency,
         )
         for key, sample in heapq.nlargest(_SHOWN, best, key=lambda pair: value(pair[0]))
-        if value(key) != _UNKNOWN
+        if value(key) != UNKNOWN
     ]
 
 
@@ -234,15 +158,18 @@ class _Totals:
         self.without_ttl += other.without_ttl
 
 
-def by_prefix(samples: Sequence[DatabaseSample]) -> list[PrefixLoad]:
+def by_prefix(samples: Sequence[KeySample]) -> list[PrefixLoad]:
     """Return the prefixes with the most memory, extrapolated to all keys. Pure.
 
     A prefix ends at a separator. A key counts under its longest prefix that has a significant share of the keys or of
     the memory, so `user:17:cart` is under `user:` unless that user stands out. Otherwise its first part decides.
     """
     stems = dict[tuple[bytes, ...], _Totals]()
+    sampled_bytes = Counter[tuple[str, int]]()
     for sample in samples:
-        for key, weight in _weighted(sample):
+        sampled_bytes[sample.pod, sample.database] += sum(max(0, key.size_bytes) for key in sample.keys)
+    for sample in samples:
+        for key, weight in _weighted(sample, _SIGNIFICANT * sampled_bytes[sample.pod, sample.database]):
             stem = tuple(_PART.findall(key.name)[:_MAX_PARTS])
             estimate = _Totals(weight, weight * max(0, key.size_bytes), weight if key.ttl_ms < 0 else 0)
             stems.setdefault(stem, _Totals()).add(estimate)
@@ -268,21 +195,23 @@ def by_prefix(samples: Sequence[DatabaseSample]) -> list[PrefixLoad]:
     ]
 
 
-def _weighted(sample: DatabaseSample) -> Iterator[tuple[Key, float]]:
-    """Yield each key with the number of keys that it stands for. A huge key stands only for itself."""
-    huge = _SIGNIFICANT * sum(max(0, key.size_bytes) for key in sample.keys)
-    outliers = [key for key in sample.keys if key.size_bytes > huge]
-    ordinary = [key for key in sample.keys if key.size_bytes <= huge]
+def _weighted(sample: KeySample, huge_bytes: float) -> Iterator[tuple[Key, float]]:
+    """Yield each key with the number of keys that it stands for. A huge key among smaller ones stands for itself."""
+    outliers = [key for key in sample.keys if key.size_bytes > huge_bytes]
+    ordinary = [key for key in sample.keys if key.size_bytes <= huge_bytes]
+    if not ordinary:
+        ordinary = outliers
+        outliers = []
     for key in outliers:
         yield key, 1
     for key in ordinary:
         yield key, (sample.total - len(outliers)) / len(ordinary)
 
 
-def _notes(samples: Sequence[DatabaseSample], *, is_counted: bool) -> Iterator[str]:
+def _notes(samples: Sequence[KeySample], *, is_counted: bool) -> Iterator[str]:
     if any(len(sample.keys) < sample.total for sample in samples):
         yield "The prefixes are estimates, and keys outside the sample are missing. A longer `--duration` samples more."
-    unmeasured = Counter(key.type for sample in samples for key in sample.keys if key.size_bytes == _UNKNOWN)
+    unmeasured = Counter(key.type for sample in samples for key in sample.keys if key.size_bytes == UNKNOWN)
     for kind, count in unmeasured.items():
         yield f"The sizes omit {count:,} sampled keys of the module type {kind.decode()}, which may be slow to measure."
     if not is_counted:
