@@ -23,6 +23,10 @@ exec 3<>"$ipc_dir/wake" 4<>"$ipc_dir/go"
 # Before the request, because the agent derives the memory directives from the limit. The server will have this PID.
 sh "${0%/*}/memory.sh" "$$" 3>&- 4>&- || echo "start.sh: the agent cannot read this container's memory use" >&2
 
+# Also before the request: the agent writes only directives that this server knows, whatever the image's tag says.
+server="${VALKEY_SERVER:-valkey-server}"
+"$server" --version >"$run/server-version" 3>&- 4>&- || true
+
 token=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
 printf '%s\n' "$token" >"$ipc_dir/request.new"
 mv -f "$ipc_dir/request.new" "$ipc_dir/request"
@@ -76,4 +80,4 @@ export MALLOC_CONF="$reuse${MALLOC_CONF:+,$MALLOC_CONF}" JE_MALLOC_CONF="$reuse$
 trap '' XFSZ
 
 exec 3>&- 4>&-
-exec "${VALKEY_SERVER:-valkey-server}" "$run/valkey.conf"
+exec "$server" "$run/valkey.conf"

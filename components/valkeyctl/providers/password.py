@@ -94,7 +94,7 @@ class SystemPasswordsProvider(PasswordProvider):
     def is_outdated(self, secret: dict[str, Any] | None, props: Props, engine: Engine) -> bool:
         """Return whether the Secret lacks a password or a rotation is due, and log the planned change."""
         if super().is_outdated(secret, props, engine):
-            engine.log_planned(f"generate the missing passwords of Secret {props['secret_name']}")
+            engine.log_planned(f"generate the missing values of Secret {props['secret_name']}")
             return True
         if due := is_rotation_due(secret, props.get("rotate")):
             system_users = SENTINEL_SET_USERS if props.get("sentinels") else INSTANCE_USERS

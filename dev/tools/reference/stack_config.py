@@ -232,6 +232,7 @@ def defaults() -> Iterator[str]:
                 "8mb, in clusters on Valkey 9.0 and later",
                 "With a lower value, slot migrations rarely complete under heavy writes.",
             ),
+            ("`hash-seed`", "A generated secret, on Valkey 9.1 and later", "A `SCAN` survives a change of primary."),
             (
                 "`appendonly`",
                 "yes with `persistence`, otherwise no",

@@ -27,6 +27,7 @@ from valkey_components.config.render import config_data, start_hash
 from valkey_components.manifests.pod.code import server_code
 from valkeyctl.agent.server.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORARY_AOF
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR, REPLICATION
+from valkeyctl.dataplane.auth.system_secret import HASH_SEED_KEY
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 PASSWORDS = {
@@ -209,6 +210,28 @@ def test_runtime_files_are_accessible_only_to_owner_and_group(pod: Pod) -> None:
         # Containers with different UIDs share these files through the Pod's fsGroup.
         needed = 0o070 if path.is_dir() else 0o060 if path.is_fifo() else 0o040
         assert path.stat().st_mode & (needed | 0o007) == needed, path
+
+
+@core_on_newest
+def test_scan_continues_on_another_member_if_the_server_has_a_seed(version: str, tmp_path: Path) -> None:
+    """The Pods have no version label, as with an image whose tag has none."""
+    keys = {f"key:{number}" for number in range(2000)}
+    cursor, found = 0, set()
+    for name in ("first", "second"):
+        (tmp_path / name).mkdir()
+        pod = Pod(tmp_path / name, version, b"hunter2")
+        (pod.system / HASH_SEED_KEY).write_text("shared")
+        try:
+            pod.start()
+            client = pod.client()
+            client.execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
+            _eventually(lambda pod=pod: "cluster_state:ok" in pod.sh("cli.sh", "cluster", "info").stdout)
+            client.mset({f"{{one-slot}}{key}": "" for key in keys})
+            cursor, page = client.scan(cursor, count=len(keys) // 2 if name == "first" else len(keys) * 2)
+            found |= set(page)
+        finally:
+            pod.kill_all()
+    assert (cursor, len(found) == len(keys)) == (0, version not in ("8.0", "8.1", "9.0"))
 
 
 @core_on_newest

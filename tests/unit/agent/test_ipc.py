@@ -20,7 +20,7 @@ class Container:
 
     def __init__(self, run: Path) -> None:
         server = run / "server"
-        server.write_text(f'#!/bin/sh\necho "$1" >>"{run}/started"\nexec sleep 60\n')
+        server.write_text(f'#!/bin/sh\n[ "$1" != --version ] || exit\necho "$1" >>"{run}/started"\nexec sleep 60\n')
         server.chmod(0o700)
         self._run = run
         self._environment = {"PATH": os.environ["PATH"], "VALKEY_RUN": str(run), "VALKEY_SERVER": str(server)}

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Mapping
 
 from valkeyctl.agent.config import acl
+from valkeyctl.agent.config.hash_seed import seed_settings
 from valkeyctl.agent.config.overrides import initial_override_lines
 from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.agent.files import AppliedConfig, read_shared, read_text, replace_file
@@ -59,6 +60,7 @@ def write(environment: Environment, *, starting: bool = False) -> None:
                 # `StaleReadSwitch` sets the configured value once the server has the data.
                 text += f"{STALE_READS_DIRECTIVE} no\n"
             settings = read_directives(f"{applied.base}\n{applied.live}")
+            text += "".join(f"{directive(*setting)}\n" for setting in seed_settings(environment, settings).items())
             load_aof = loads_aof(environment.data, settings)
             if load_aof != (settings.get("appendonly") == "yes"):
                 text += f"{_AOF_COMMENT}\nappendonly {'yes' if load_aof else 'no'}\n"

@@ -4,20 +4,17 @@ import heapq
 import math
 import re
 import time
-from collections import Counter, deque
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
-from typing import Any, NamedTuple, cast
 
 from valkeyctl.cli.load.key_scan import NAME_BYTES, UNKNOWN, Key, KeySample, sample_server
 from valkeyctl.cli.load.sample import Sample, ServerSample
 from valkeyctl.cli.load.slow_log import escape
-from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, ConnectionPool
 from valkeyctl.dataplane.errors import NoPermissionError, ValkeyctlError
-from valkeyctl.dataplane.info import keys_by_database, parse_info
 from valkeyctl.dataplane.model import Endpoint, Member
 
 _SHOWN = 10

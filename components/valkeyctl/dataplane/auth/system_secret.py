@@ -17,6 +17,8 @@ from dataclasses import dataclass, field
 from typing import Any, Self
 
 EXPIRES_KEY = "previous-expires"
+HASH_SEED_KEY = "hash-seed"
+"""The key of the seed that an instance's servers share. It is not rotated, because a server reads it only at start."""
 GRACE_S = 120.0
 """Seconds for which a replaced password stays valid. The kubelet updates a mounted Secret within about a minute."""
 

@@ -8,6 +8,7 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.auth.acl import EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
+from valkeyctl.dataplane.auth.system_secret import HASH_SEED_KEY
 from valkeyctl.kube.labels import PASSWORD_KEY, system_secret_name
 from valkeyctl.providers.resources.base import Connection, ProviderReference, with_secret_outputs
 
@@ -100,7 +101,7 @@ class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords")
         props: dict[str, Any] = {
             **location.props(),
             "secret_name": system_secret_name(target),
-            "keys": [*SENTINEL_SET_USERS, EXPORTER] if sentinels else list(INSTANCE_USERS),
+            "keys": [*SENTINEL_SET_USERS, EXPORTER] if sentinels else [*INSTANCE_USERS, HASH_SEED_KEY],
             "target": target,
             "sentinels": sentinels,
             "client_secret": client_secret,
