@@ -63,7 +63,27 @@ def test_slow_commands_and_clients_are_those_of_applications(env: GroupEnv, tmp_
     assert {one["user"] for one in load["clients"]} <= {"shop", "default"}
     assert (load["keys"], "private" in json.dumps(load)) == (None, False)
     assert "private:" in printed
-    assert max(map(len, printed.splitlines())) < 140
+    assert max(map(len, printed.splitlines())) < 160
+
+
+@each_version
+def test_named_clients_of_a_pod_are_told_apart_and_can_be_closed(env: GroupEnv, tmp_path: Path) -> None:
+    group = env.group
+    group.execute(FIRST, "CONFIG", "SET", "slowlog-log-slower-than", 20_000)
+    connect = partial(valkey.Valkey, group.servers[FIRST].address, PORT, password=PASSWORD)
+    with connect(client_name="checkout") as checkout, connect(client_name="report") as report:
+        ids = {"checkout": checkout.client_id(), "report": report.client_id()}
+        report.execute_command("DEBUG", "SLEEP", 0.5)
+        load = json.loads(valkeyctl(env.fake, tmp_path, "top", "--json").stdout)
+        printed = valkeyctl(env.fake, tmp_path, "top").stdout
+        shown = {one["name"]: one["largest"] for one in load["clients"] if one["name"]}
+        assert shown == {name: {"pod": "sessions-s0-0", "id": id_} for name, id_ in ids.items()}
+        slowest = load["slowCommands"][0]
+        assert (slowest["clients"], slowest["connection"]) == (["127.0.0.1 (report)"], shown["report"])
+
+        command = printed.partition("valkeyctl connect sessions -n valkey --pod <pod> -- ")[2].splitlines()[0]
+        assert group.execute(FIRST, *command.replace("<ID>", str(ids["report"])).split()) == 1
+        assert {one["name"] for one in checkout.client_list()} & ids.keys() == {"checkout"}
 
 
 @each_version

@@ -52,6 +52,13 @@ def test_clients_are_named_as_far_as_rbac_allows(fake: FakeApi, api: Api) -> Non
     assert pods.name("fd00::1", seconds_ago=600) == "fd00::1", "another Pod had the address then"
 
 
+def test_pool_with_a_name_for_each_connection_stays_one_group(api: Api) -> None:
+    pool = [Connection(f"10.0.0.1:{port}", "app", buffer_bytes=1000, name=f"worker-{port}") for port in range(100)]
+    stuck = Connection("10.0.0.1:100", "app", buffer_bytes=10**8, name="export")
+    groups = largest_groups([*pool, stuck], PodNames(api, "valkey"))
+    assert [(one.name, one.connections) for one in groups[:2]] == [("95 other names", 95), ("export", 1)]
+
+
 def test_prefixes_are_extrapolated_but_a_huge_key_is_not() -> None:
     carts = [Key(b"user:%d:cart" % number, b"hash", 100, 5000 if number % 4 else -1, -1) for number in range(1000)]
     huge = Key(b"log:all", b"list", 10**9, -1, -1)

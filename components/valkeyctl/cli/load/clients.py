@@ -1,4 +1,4 @@
-"""The client connections of an instance, and their groups by user, library and Pod.
+"""The client connections of an instance, and their groups by Pod, name, user and library.
 
 Source: https://valkey.io/commands/client-list/.
 """
@@ -25,11 +25,20 @@ def host_of(peer: str) -> str:
 
 
 @dataclass(frozen=True)
+class ConnectionId:
+    """An open connection: the member's Pod, and the ID that its server has given to the connection."""
+
+    pod: str
+    id: int
+
+
+@dataclass(frozen=True)
 class Connection:
     """A line of `CLIENT LIST`.
 
     Attributes:
         peer: The client's address and port.
+        name: The name that the client has sent with `CLIENT SETNAME`, or "".
         library: The name and version that the client has sent with `CLIENT SETINFO`, or "".
         is_system: Whether it is a replication link, or belongs to one of the instance's own programs.
     """
@@ -41,10 +50,12 @@ class Connection:
     buffer_bytes: int = 0
     is_blocked: bool = False
     is_system: bool = False
+    name: str = ""
+    identity: ConnectionId | None = None
 
     @classmethod
-    def parse(cls, fields: Mapping[str, str]) -> Connection:
-        """Return the connection with these fields of `parse_client_list`."""
+    def parse(cls, fields: Mapping[str, str], pod: str) -> Connection:
+        """Return the connection to the member `pod` with these fields of `parse_client_list`."""
         # `MONITOR` sets the flag of a replica too.
         is_replication = "O" not in fields["flags"] and bool(_REPLICATION_FLAGS.intersection(fields["flags"]))
         return cls(
@@ -55,24 +66,29 @@ class Connection:
             buffer_bytes=int(fields["tot-mem"]),
             is_blocked="b" in fields["flags"],
             is_system=fields["user"] in _SYSTEM_PROGRAMS or is_replication,
+            name=fields["name"],
+            identity=ConnectionId(pod, int(fields["id"])),
         )
 
 
 @dataclass(frozen=True)
 class ClientGroup:
-    """The connections of one user, library and Pod to all members.
+    """The connections of one Pod, name, user and library to all members.
 
     Attributes:
         client: `<namespace>/<Pod>`, or the IP address if no visible Pod has it.
         blocked: The connections that wait in a command such as `BLPOP`.
+        largest: The connection with the largest buffers.
     """
 
     client: str
+    name: str
     user: str
     library: str
     connections: int
     buffer_bytes: int
     blocked: int
+    largest: ConnectionId | None
 
 
 @dataclass
@@ -105,19 +121,53 @@ class PodNames:
 
 def largest_groups(connections: Iterable[Connection], pods: PodNames) -> Sequence[ClientGroup]:
     """Return the applications' groups with the most connections, and then those with the largest buffers."""
-    grouped = dict[tuple[str, str, str], list[Connection]]()
+    programs = dict[tuple[str, str, str], list[Connection]]()
     for one in connections:
         if not one.is_system:
-            grouped.setdefault((host_of(one.peer), one.user, one.library), []).append(one)
+            programs.setdefault((host_of(one.peer), one.user, one.library), []).append(one)
     groups = [
         ClientGroup(
-            *identity,
+            host,
+            name,
+            user,
+            library,
             connections=len(members),
-            buffer_bytes=sum(one.buffer_bytes for one in members),
+            buffer_bytes=_buffer_bytes(members),
             blocked=sum(one.is_blocked for one in members),
+            largest=max(members, key=lambda one: one.buffer_bytes).identity,
         )
-        for identity, members in grouped.items()
+        for (host, user, library), program in programs.items()
+        for name, members in _by_name(program).items()
     ]
     by_connections = heapq.nlargest(_SHOWN, groups, key=lambda group: (group.connections, group.buffer_bytes))
     by_buffers = heapq.nlargest(_SHOWN, groups, key=lambda group: group.buffer_bytes)
     return [replace(group, client=pods.name(group.client)) for group in dict.fromkeys((*by_connections, *by_buffers))]
+
+
+def _by_name(connections: Iterable[Connection]) -> dict[str, list[Connection]]:
+    """Group connections by their names.
+
+    Some programs give each connection a name of its own. The names that do not stand out are therefore merged, so
+    that a pool of a thousand connections is still one large group.
+    """
+    named = dict[str, list[Connection]]()
+    for one in connections:
+        named.setdefault(one.name, []).append(one)
+    notable = {
+        *heapq.nlargest(_SHOWN, named, key=lambda name: len(named[name])),
+        *heapq.nlargest(_SHOWN, named, key=lambda name: _buffer_bytes(named[name])),
+    }
+    others = [name for name in named if name not in notable]
+    if len(others) > 1:
+        # A client's name cannot contain a space.
+        named[f"{len(others):,} other names"] = [one for name in others for one in named.pop(name)]
+    return named
+
+
+def _buffer_bytes(connections: Iterable[Connection]) -> int:
+    return sum(one.buffer_bytes for one in connections)
+
+
+def close_command(namespace: str, instance: str) -> str:
+    """Return the command that closes a connection, with placeholders for the fields of a `ConnectionId`."""
+    return f"valkeyctl connect {instance} -n {namespace} --pod <pod> -- CLIENT KILL ID <ID>"

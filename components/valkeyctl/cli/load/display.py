@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from rich.console import Console
 from rich.text import Text
 
+from valkeyctl.cli.load.clients import ClientGroup, ConnectionId, close_command
 from valkeyctl.cli.load.keys import KeyLoad, KeyReport
 from valkeyctl.cli.load.slow_log import SlowCommand
 from valkeyctl.cli.load.top import Load, MemberLoad
@@ -22,7 +23,7 @@ _MEMBER_COLUMNS = (
     *("pod", "role", "ops/s", "CPU", "main", "memory"),
     *("hits", "evicted/s", "clients", "in MB/s", "out MB/s"),
 )
-_TEXT_COLUMNS = ("role", "pod", "client", "user", "library", "type", "arguments")
+_TEXT_COLUMNS = ("role", "pod", "client", "name", "user", "library", "type", "arguments")
 """The columns that are aligned to the left, besides the first of each table."""
 
 
@@ -40,6 +41,8 @@ def print_load(load: Load, *, clear: bool) -> None:
     tables = [table for table in _detail_tables(load) if table.rows]
     problems = [f"{one.pod}: {one.problem}" for one in load.members if one.problem]
     notes = [*problems[:_MAX_PROBLEMS], *load.hints, *(_key_notes(load.keys) if load.keys else ())]
+    if load.clients:
+        notes.append(f"To close a connection: {close_command(load.namespace, load.instance)}")
     members = load.members
     table_lines = sum(len(table.rows) + 2 for table in tables)
     note_lines = sum(len(note) // console.width + 1 for note in notes)
@@ -60,12 +63,9 @@ def _detail_tables(load: Load) -> Iterator[_Table]:
     slots = [(str(one.slot), one.pod, f"{one.keys:,}", _number(one.cpu, ".2%")) for one in load.slots]
     yield _Table(("busiest slots", "pod", "keys", "CPU"), slots)
     slow = [_slow_cells(one) for one in load.slow_commands]
-    yield _Table(("slowest commands", "calls", "total", "slowest", "last", "client", "arguments"), slow)
-    clients = [
-        (one.client, one.user, f"{one.connections:,}", _size(one.buffer_bytes), f"{one.blocked:,}", one.library)
-        for one in load.clients
-    ]
-    yield _Table(("largest clients", "user", "connections", "buffers", "blocked", "library"), clients)
+    yield _Table(("slowest commands", "calls", "total", "slowest", "last", "client", "pod", "ID", "arguments"), slow)
+    client_columns = ("largest clients", "name", "user", "connections", "buffers", "blocked", "pod", "ID", "library")
+    yield _Table(client_columns, [_client_cells(one) for one in load.clients])
     if load.keys is None:
         return
     prefixes = [
@@ -101,7 +101,16 @@ def _slow_cells(one: SlowCommand) -> Sequence[str]:
     times = (f"{one.total_seconds * 1000:,.0f} ms", f"{one.max_seconds * 1000:,.0f} ms")
     age = f"{format_age(one.age_seconds)} ago"
     arguments = () if one.arguments is None else (_shorten(one.arguments),)
-    return (one.command, f"{one.count:,}", *times, age, client, *arguments)
+    return (one.command, f"{one.count:,}", *times, age, client, *_connection_cells(one.connection), *arguments)
+
+
+def _client_cells(one: ClientGroup) -> Sequence[str]:
+    numbers = (f"{one.connections:,}", _size(one.buffer_bytes), f"{one.blocked:,}")
+    return (one.client, _shorten(one.name), one.user, *numbers, *_connection_cells(one.largest), one.library)
+
+
+def _connection_cells(connection: ConnectionId | None) -> Sequence[str]:
+    return (connection.pod, str(connection.id)) if connection else ("", "")
 
 
 def _key_cells(one: KeyLoad) -> Sequence[str]:

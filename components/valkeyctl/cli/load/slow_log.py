@@ -5,10 +5,10 @@ An entry has the client's address, but not its user. Source: https://valkey.io/c
 
 import heapq
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, cast
 
-from valkeyctl.cli.load.clients import Connection, PodNames, host_of
+from valkeyctl.cli.load.clients import Connection, ConnectionId, PodNames, host_of
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.info import parse_client_list, parse_info
@@ -36,13 +36,22 @@ _REPLICATION_COMMANDS = ("psync", "replconf", "sync")
 
 @dataclass(frozen=True)
 class Entry:
-    """An entry of a server's slow log. `words` are the command and its arguments, and `peer` the client's address."""
+    """An entry of a server's slow log.
+
+    Attributes:
+        words: The command and its arguments.
+        peer: The client's address.
+        name: The client's name, or "".
+        connection: The client's connection, if it is still open.
+    """
 
     pod: str
     seconds: float
     age_seconds: int
     words: Sequence[bytes]
     peer: str
+    name: str = ""
+    connection: ConnectionId | None = None
 
     @property
     def command(self) -> str:
@@ -66,7 +75,9 @@ class SlowCommand:
 
     Attributes:
         age_seconds: The time since the latest call.
-        clients: The Pods or IP addresses that sent it, starting with the one that took the most time.
+        clients: The Pods or IP addresses that sent it, each with any client name, starting with the one that took
+            the most time.
+        connection: The first client's open connection with the slowest call, or None.
         pods: The members that ran it.
         arguments: Those of the slowest call, or None unless they were requested.
     """
@@ -77,6 +88,7 @@ class SlowCommand:
     max_seconds: float
     age_seconds: int
     clients: Sequence[str]
+    connection: ConnectionId | None
     pods: Sequence[str]
     arguments: str | None
 
@@ -92,10 +104,12 @@ def read_activity(client: Client) -> Activity:
     info, log, clients = raise_errors(replies)
     now = int(parse_info(info)["server_time_usec"]) // 10**6
     entries = [
-        Entry(client.endpoint.pod, used / 1e6, now - at, words, peer.decode())
-        for _, at, used, words, peer, *_ in cast("list[list[Any]]", log)
+        Entry(client.endpoint.pod, used / 1e6, now - at, words, peer.decode(), escape(name))
+        for _, at, used, words, peer, name, *_ in cast("list[list[Any]]", log)
     ]
-    connections = [Connection.parse(fields) for fields in parse_client_list(cast("bytes", clients))]
+    connections = [
+        Connection.parse(fields, client.endpoint.pod) for fields in parse_client_list(cast("bytes", clients))
+    ]
     return Activity(client.endpoint, entries, connections)
 
 
@@ -115,12 +129,14 @@ def application_entries(servers: Collection[Activity]) -> Iterator[Entry]:
             # Both ages are rounded to seconds. A younger connection has only reused the port.
             if connection is not None and connection.age_seconds + 1 >= entry.age_seconds:
                 is_system = connection.is_system
+                identity = connection.identity
             else:
+                identity = None
                 is_replicated = entry.peer.endswith(f":{server.endpoint.port}")
                 is_routine = entry.command in _SYSTEM_COMMANDS and host_of(entry.peer) in system_hosts
                 is_system = is_replicated or is_routine or entry.command in _REPLICATION_COMMANDS
             if entry.age_seconds < _MAX_AGE_S and not is_system:
-                yield entry
+                yield replace(entry, connection=identity)
 
 
 def slowest_commands(entries: Iterable[Entry], pods: PodNames, *, arguments: bool) -> Sequence[SlowCommand]:
@@ -135,20 +151,27 @@ def slowest_commands(entries: Iterable[Entry], pods: PodNames, *, arguments: boo
 def _summarize(calls: Sequence[Entry], pods: PodNames, *, arguments: bool) -> SlowCommand:
     slowest = max(calls, key=lambda call: call.seconds)
     name = slowest.command.upper().split("|")
-    by_host = dict[str, list[Entry]]()
+    by_client = dict[tuple[str, str], list[Entry]]()
     for call in calls:
-        by_host.setdefault(host_of(call.peer), []).append(call)
-    hosts = heapq.nlargest(_SHOWN_CLIENTS, by_host, key=lambda host: _total_seconds(by_host[host]))
+        by_client.setdefault((host_of(call.peer), call.name), []).append(call)
+    clients = heapq.nlargest(_SHOWN_CLIENTS, by_client.values(), key=_total_seconds)
+    still_open = [call for call in clients[0] if call.connection is not None]
     return SlowCommand(
         " ".join(name),
         count=len(calls),
         total_seconds=_total_seconds(calls),
         max_seconds=slowest.seconds,
         age_seconds=_latest_age(calls),
-        clients=[pods.name(host, _latest_age(by_host[host])) for host in hosts],
+        clients=[_describe_client(client, pods) for client in clients],
+        connection=max(still_open, key=lambda call: call.seconds).connection if still_open else None,
         pods=sorted({call.pod for call in calls}),
         arguments=escape(b" ".join(slowest.words[len(name) :])) if arguments else None,
     )
+
+
+def _describe_client(calls: Sequence[Entry], pods: PodNames) -> str:
+    pod = pods.name(host_of(calls[0].peer), _latest_age(calls))
+    return f"{pod} ({calls[0].name})" if calls[0].name else pod
 
 
 def _total_seconds(calls: Iterable[Entry]) -> float:
