@@ -20,6 +20,7 @@ from valkeyctl.kube.labels import (
     backup_name,
     bootstrap_name,
     external_service_name,
+    restore_keys_name,
     secret_name,
     system_credentials,
     verify_name,
@@ -58,7 +59,7 @@ from .config.render import (
 from .config.versions import image_warnings, version_label
 from .inputs import Inputs
 from .manifests import rbac, workloads
-from .manifests.jobs.backup import backup_cron_job_spec, verify_cron_job_spec
+from .manifests.jobs.backup import backup_cron_job_spec, restore_keys_cron_job_spec, verify_cron_job_spec
 from .manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input, location_of, restore_token
 from .manifests.metadata import Identity, selector, template_labels
 from .manifests.network import tls
@@ -203,6 +204,7 @@ class Servers[ArgsT: Args]:
         if backup := args.backup:
             specs[backup_name(instance)] = lambda: backup_cron_job_spec(identity, args, backup)
             specs[verify_name(instance)] = lambda: verify_cron_job_spec(identity, args, backup)
+            specs[restore_keys_name(instance)] = lambda: restore_keys_cron_job_spec(identity, args, backup)
         if bootstrap := args.bootstrap_job:
             specs[bootstrap_name(instance)] = lambda: bootstrap_cron_job_spec(identity, args, bootstrap)
         return specs

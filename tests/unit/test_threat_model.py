@@ -73,7 +73,7 @@ TESTS: dict[str, dict[str, list[str]]] = {
         "Read Secrets through the API": [JOB_RBAC],
         "Write an override": [OVERRIDE_RBAC],
     },
-    "Control of a bootstrap Job": {
+    "Control of a bootstrap or `restore-keys` Job": {
         "List or dump the instance's keys": [
             "integration/restore/test_instances.py::test_restore_user_cannot_read_or_administer",
         ],

@@ -16,6 +16,7 @@ from valkeyctl.backup import bootstrap
 from valkeyctl.backup.creation.create import BackupRun
 from valkeyctl.backup.deletion import delete_named
 from valkeyctl.backup.job import Job
+from valkeyctl.backup.keys import restore as restore_keys
 from valkeyctl.backup.manifest import Manifest, hold_path, list_backups, read_listing, with_adoptions
 from valkeyctl.backup.names import (
     LATEST,
@@ -107,6 +108,7 @@ def _parser() -> argparse.ArgumentParser:
     delete.set_defaults(handler=_delete)
     commands.add_parser("check", help="test the destination with a small file").set_defaults(handler=_check)
     bootstrap.add_subcommands(commands.add_parser)
+    restore_keys.add_subcommand(commands.add_parser)
     return parser
 
 

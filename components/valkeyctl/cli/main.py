@@ -38,6 +38,7 @@ from valkeyctl.cli.options import (
     validate_backup,
     validate_name,
     validate_named_backup,
+    validate_pattern,
     validate_series,
     validate_stack,
 )
@@ -67,12 +68,13 @@ lazy from valkeyctl.cli.overrides.end import end_override
 lazy from valkeyctl.cli.overrides.hold import start_hold
 lazy from valkeyctl.cli.overrides.setting import SettingRequest, set_setting
 lazy from valkeyctl.cli.report import Report
+lazy from valkeyctl.cli.restore_keys import describe_restored, restore_keys
 lazy from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, camel_case, exit_code_of, print_overviews
 lazy from valkeyctl.dataplane.errors import ValkeyctlError
 lazy from valkeyctl.dataplane.model import CLIENT_PORT, DEFAULT_NAMESPACE, MAX_SHARDS
 lazy from valkeyctl.kube.api.client import Api, connect
 lazy from valkeyctl.kube.labels import CLUSTER
-lazy from valkeyctl.operations.steps.backup.commands import Backups, describe_contents
+lazy from valkeyctl.operations.steps.backup.commands import Backups, KeySelection, describe_contents
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -568,6 +570,33 @@ def download(
     else:
         contents = describe_contents(result.keys, sum(file.size_bytes for file in result.files))
         typer.echo(f"Downloaded backup {result.backup} of {result.creator} to {result.directory}: {contents}.")
+
+
+@backup_app.command("restore-keys")
+def restore_keys_of_backup(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the backup.")] = LATEST,
+    *,
+    match: Annotated[
+        str,
+        typer.Option(metavar="PATTERN", callback=validate_pattern, description="The keys, as for SCAN: 'shop:*'."),
+    ],
+    overwrite: Annotated[bool, typer.Option("--overwrite", description="Also replace the keys that exist.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", description="Only count the keys.")] = False,
+    yes: Yes = False,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Restore the missing keys that match a pattern into the running instance, with their TTLs."""
+    with _exit_on_error():
+        found = _find_one(instance, namespace, kubeconfig, context)
+        result = restore_keys(found, KeySelection(name, os.fsencode(match), overwrite), dry_run=dry_run, yes=yes)
+    if json_output:
+        _print_json(result)
+    else:
+        typer.echo(describe_restored(result))
 
 
 @backup_app.command("release")

@@ -54,6 +54,13 @@ def validate_backup(value: str) -> str:
     return value
 
 
+def validate_pattern(value: str) -> str:
+    """Reject an empty pattern, which is more likely an unset variable than the key with the empty name."""
+    if not value:
+        raise typer.BadParameter("the pattern is empty: use one such as 'shop:*', in quotes.")
+    return value
+
+
 def parse_duration(value: str) -> int:
     """Return the seconds in a duration such as `90s`, `5m` or `2h`."""
     if not re.fullmatch(r"[1-9][0-9]{0,8}[smh]", value):

@@ -314,6 +314,11 @@ def verify_name(instance: str) -> str:
     return f"{instance}-verify"
 
 
+def restore_keys_name(instance: str) -> str:
+    """Return the name of the suspended CronJob from which `valkeyctl backup restore-keys` creates its Job."""
+    return f"{instance}-keys"
+
+
 def primary_service_name(instance: str) -> str:
     """Return the name of the read-write Service and EndpointSlice, which point to a replication group's primary."""
     return f"{instance}-rw"

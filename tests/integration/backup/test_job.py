@@ -315,3 +315,10 @@ def test_wrong_endpoint_is_reported_with_its_cause_in_time(
         _, record = job.run("list", RCLONE_S3_ENDPOINT=url)
         assert time.monotonic() - started_at < CAUSE_TIMEOUT_S
     assert fact in record.error.render()
+
+
+def test_keys_are_not_restored_while_a_restore_is_pending(job: JobPod, fake: FakeApi) -> None:
+    status_in(fake)
+    write_bootstrap(connect(fake.kubeconfig, None), NAMESPACE, INSTANCE, BootstrapRecord(BootstrapState.PENDING, "x"))
+    code, record = job.run("restore-keys", "latest", "--match-hex=2a")
+    assert (code, "pulumi up" in record.error.remedy) == (EXIT_PERMANENT, True)

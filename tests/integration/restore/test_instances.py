@@ -110,3 +110,6 @@ def test_value_above_the_protocol_limit_names_the_directive(pod: JobPod, origin:
 def test_restore_user_cannot_read_or_administer(target: Servers) -> None:
     for command in ("GET k", "DUMP k", "SCAN 0", "SET k v GET", "CONFIG GET *", "SYNC", "FUNCTION DUMP", "HGETALL k"):
         assert execute(target.first, ("ACL", "DRYRUN", acl.RESTORE, *command.split())) != [b"OK"], command
+    staged = f"{{1}}{acl.STAGING_MARK}a"
+    for words in (("RENAME", "k", staged), ("HGETALL", staged)):
+        assert execute(target.first, ("ACL", "DRYRUN", acl.RESTORE, *words)) != [b"OK"], words

@@ -15,6 +15,7 @@ from valkeyctl.backup.report import timestamp
 from valkeyctl.cli.main import app
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.history import parse_history
 from valkeyctl.kube.records.status import (
     BackupEvent,
     InstanceStatus,
@@ -85,6 +86,32 @@ def test_delete_needs_a_name_and_a_confirmation(run: Run, fake: FakeApi, jobs: F
     assert main_container(jobs.job)["args"] == ["delete", NAME]
 
 
+def test_restore_of_keys_asks_first_and_is_recorded(
+    run: Run, fake: FakeApi, jobs: FakeJobs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def history() -> list[tuple[str, str]]:
+        data = fake.objects[f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-status"]["data"]
+        return [(entry.author, entry.message) for entry in parse_history(data)]
+
+    monkeypatch.setattr(Api, "username", lambda _: "on-call")
+    cron_job(fake, f"{INSTANCE}-keys", "restore-keys")
+    command = ("backup", "restore-keys", INSTANCE, "--match", "$(A)*")
+    counts = {"matched": 1203, "restored": 1200, "overwritten": 0, "kept": 2, "expired": 1, "sizeBytes": 5000}
+    result = {"backup": NAME, "creator": "shop/carts", **counts}
+    assert (run(*command).exit_code, run(*command[:-1], "", "--yes").exit_code, jobs.created) == (1, 2, 0)
+
+    jobs.play(lambda: jobs.succeed(**result, dryRun=True))
+    assert "1,200  missing, would be restored" in run(*command, "--dry-run").stdout
+    assert main_container(jobs.job)["args"] == ["restore-keys", "latest", f"--match-hex={b'$(A)*'.hex()}", "--dry-run"]
+    assert history() == []
+
+    jobs.play(lambda: jobs.succeed(**result, dryRun=False), lambda: jobs.fail("it stopped"))
+    assert json.loads(run(*command, "--yes", "--json").stdout)["restored"] == 1200
+    assert "OVERWRITTEN" in run(*command, "--overwrite", "--yes").stderr
+    (author, done), (_, failed) = history()
+    assert (author, "1,200 restored" in done, "began" in failed) == ("on-call", True, True)
+
+
 def test_status_names_the_backup_before_an_empty_restart(run: Run, fake: FakeApi, api: Api) -> None:
     cron_job(fake)
     write_last_backup(api, NAMESPACE, INSTANCE, LastBackup(NAME, hours_ago(2)))
@@ -143,6 +170,7 @@ def test_mistakes_start_no_job(run: Run, api: Api, jobs: FakeJobs) -> None:
         api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Paused", desired=DesiredState(replicas=1, paused=True))
     )
     assert "cannot back up a paused instance" in run("backup", "create", INSTANCE).stderr
+    assert "is paused" in run("backup", "restore-keys", INSTANCE, "--match", "*", "--yes").stderr
     assert jobs.created == 0
 
 

@@ -116,7 +116,7 @@ def test_backup_changes_no_server_pod_and_its_jobs_are_not_taken_for_servers(arc
     ],
 )
 def test_cron_job_runs_only_with_a_schedule_and_running_servers(spec: dict[str, Any], *, suspended: bool) -> None:
-    assert [one.inputs["spec"]["suspend"] for one in declare(**spec).of("CronJob")] == [suspended, True]
+    assert [one.inputs["spec"]["suspend"] for one in declare(**spec).of("CronJob")] == [suspended, True, True]
 
 
 def test_destination_is_tested_before_the_workloads_and_only_for_its_own_settings() -> None:

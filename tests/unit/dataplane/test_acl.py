@@ -22,6 +22,7 @@ GRANTED = {
     *acl.BACKUP_COMMANDS,
     *acl.BACKUP_COMMANDS_IN_CLUSTER,
     *acl.RESTORE_COMMANDS,
+    *("set", "rename"),  # The rules with which `_restore` builds keys allow them.
     *acl.SOURCE_COMMANDS,
     "debug",  # A Job runs it on its own scratch server, which has no users.
     *acl.SENTINEL_COMMANDS,
@@ -61,7 +62,7 @@ SENT_ELSEWHERE = {"restore-asking", "select"}
 #: Commands that a restore sends for each key, from encoded templates.
 SENT_ELSEWHERE |= {"dump", "pexpiretime", "pttl", "restore"}
 #: Commands that only Lua scripts run.
-SENT_ELSEWHERE |= {*acl.KEY_SIZE_COMMANDS, "object|freq"}
+SENT_ELSEWHERE |= {*acl.KEY_SIZE_COMMANDS, "object|freq", "persist"}
 
 
 def commands_in_source() -> Iterator[str]:

@@ -389,7 +389,7 @@ class Backup(JobSettings):
     )
     verify: BackupVerification = Field(default=BackupVerification(), description="The scheduled restore drill.")
     timeout_s: Annotated[int, between(*TIMEOUT_RANGE_S, "must be 60 to 86400 seconds")] = Field(
-        default=3600, description="Time limit in seconds for one backup or drill, with its retries.", examples=[7200]
+        default=3600, description="Time limit in seconds for one Job, with its retries.", examples=[7200]
     )
     before_upgrade: Plain[bool] = Field(
         default=True,

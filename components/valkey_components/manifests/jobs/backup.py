@@ -14,7 +14,7 @@ from valkeyctl.backup.dataset import encoding_settings
 from valkeyctl.backup.names import JOB_NAME_VARIABLE, RECORD_VARIABLE, SHRINK_VARIABLE, storage_url
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, SERVICES, URL_VARIABLE, VOLUME_VARIABLE
-from valkeyctl.dataplane.auth.acl import BACKUP
+from valkeyctl.dataplane.auth.acl import BACKUP, RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE
 from valkeyctl.kube.api.objects import with_added
 from valkeyctl.kube.labels import (
@@ -142,6 +142,21 @@ def verify_cron_job_spec(identity: Identity, spec: Settings, backup: Backup) -> 
         added=Part(env=_variables({RECORD_VARIABLE: "true"})),
     )
     return _scheduled(pod, backup, backup.verify.schedule)
+
+
+def restore_keys_cron_job_spec(identity: Identity, spec: Settings, backup: Backup) -> Object:
+    """Return the spec of the suspended CronJob whose Jobs restore some keys. They fail without further arguments."""
+    pod = JobPod(
+        identity=identity,
+        spec=spec,
+        settings=backup,
+        args=["restore-keys"],
+        storage=backup.destination,
+        read_only=True,
+        user=RESTORE,
+        scratch=True,
+    )
+    return cron_job_spec(pod, timeout_s=backup.timeout_s)
 
 
 def _scheduled(pod: JobPod, backup: Backup, schedule: str | None) -> Object:

@@ -1,11 +1,13 @@
 """Pipelined writes to one primary, at a pace that its memory and its replicas allow."""
 
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
+from typing import Any
 
 from valkeyctl.backup.connection import Connection, RejectedError
 from valkeyctl.backup.dataset import MORE_MEMORY, OVERDRAFT_RATIO
 from valkeyctl.backup.report import PermanentError
+from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import MIB, limit_for
@@ -70,6 +72,18 @@ class Pipeline:
         self._unchecked_bytes += len(commands)
         if self._unchecked_bytes > min(free // _EXPANSION, MAX_WINDOW_BYTES):
             self.finish()
+
+    def run(self, commands: Sequence[Command], *, writes: bool) -> list[Any]:
+        """Send commands at once, and return their replies. With `writes`, then wait for the replicas as in `finish`."""
+        self.finish()
+        encoded = list(map(encode, commands))
+        self.require_buffers(max(map(len, encoded)))
+        self.connection.send(b"".join(encoded))
+        replies = self.connection.read_many(len(encoded))
+        if writes:
+            self._unchecked_bytes += sum(map(len, encoded))
+            self.finish()
+        return replies
 
     def finish(self) -> None:
         """Confirm all commands that were sent, and give the connected replicas `REPLICA_WAIT_MS` to apply them."""

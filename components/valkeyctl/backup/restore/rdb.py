@@ -6,7 +6,7 @@ scratch server does that. Format: `src/rdb.h` and `rdbSaveObject` in Valkey's so
 
 import re
 import time
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from mmap import mmap
@@ -125,6 +125,7 @@ class RdbFile:
     The attributes are complete after `batches`. Each key before `rest` is in a batch, in `large`, or has `expired`.
 
     Attributes:
+        is_wanted: If it is set, the keys whose names it rejects count only toward `keys`.
         keys: The number of keys that were read, including expired ones.
         expired: How many of them have expired.
         expired_bytes: Roughly the memory that the expired ones took.
@@ -134,6 +135,7 @@ class RdbFile:
 
     def __init__(self, data: mmap | bytes, name: str = "the file") -> None:
         """`name` is how messages refer to the file. Raises PermanentError if it does not begin as a dump does."""
+        self.is_wanted: Callable[[bytes], bool] | None = None
         self.keys = 0
         self.expired = 0
         self.expired_bytes = 0
@@ -216,6 +218,7 @@ class RdbFile:
         """Add the keys from the offset `at` on to the batch, and return the offset of the first that remains."""
         data = self._data
         shapes = self._shapes
+        is_wanted = self.is_wanted
         now_ms = int(time.time() * 1000)
         room = BATCH_BYTES
         for _ in range(MAX_BATCH_KEYS):
@@ -247,6 +250,8 @@ class RdbFile:
                 at, size = self._skip_module(at) if kind == _MODULE else self._skip(shapes[kind], at)
             self.keys += 1
             room -= size + len(key)
+            if is_wanted is not None and not is_wanted(key):
+                continue
             if 0 < expires_at <= now_ms:
                 self.expired += 1
                 self.expired_bytes += size + len(key) + KEY_OVERHEAD

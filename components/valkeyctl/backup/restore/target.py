@@ -3,6 +3,7 @@
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from typing import Any
 
 from valkey.crc import key_slot
 
@@ -193,6 +194,11 @@ class Target:
         if server.call((measure, key)) != expected and server.info()["evicted_keys"] != evicted:
             server.call(("DEL", key))
         yield size
+
+    def run(self, commands: Sequence[Command], *, writes: bool = False) -> list[Any]:
+        """Run commands on the only primary, and return their replies. With `writes`, wait for its replicas too."""
+        (pipeline,) = self._pipelines
+        return pipeline.run(commands, writes=writes)
 
     def finish(self) -> None:
         """Confirm all writes, and wait for the replicas."""

@@ -64,7 +64,7 @@ class Transfer:
         rdb = file.rdb
         self.copy_server(scratch.server)  # It has the functions, and no key.
         with self.instance.connect(self.primaries) as target:
-            for batch, dumped in _decoded(scratch, rdb, min(map(large_key_bytes, target.info()))):
+            for batch, dumped in decoded_batches(scratch, rdb, min(map(large_key_bytes, target.info()))):
                 target.select(batch.database)
                 target.write(strings=batch.strings, dumped=dumped)
                 self._count(batch.database, batch.strings + dumped)
@@ -140,7 +140,7 @@ def _measured_keys(file: OriginFile, report: Reporter) -> Iterator[tuple[bytes, 
         throttle.progress(f"checking {scratch.name}: {pluralize(rdb.keys, 'key')} in {number:,} batches")
 
 
-def _decoded(scratch: ScratchFile, rdb: RdbFile, large_bytes: int) -> Iterator[tuple[Batch, list[Entry]]]:
+def decoded_batches(scratch: ScratchFile, rdb: RdbFile, large_bytes: int) -> Iterator[tuple[Batch, list[Entry]]]:
     """Yield each batch with the `DUMP` payloads of its encoded keys, while the scratch server decodes the next one."""
     previous = Batch(0)
     for batch in chain(rdb.batches(large_bytes), [Batch(0)]):

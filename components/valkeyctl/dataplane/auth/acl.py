@@ -24,7 +24,7 @@ EXPORTER = "_exporter"
 BACKUP = "_backup"
 """The user of the backup Job. It exists even without `backup`, so that adding that key replaces no Pod."""
 RESTORE = "_restore"
-"""The user of the Job that fills a new instance. It can write keys, but not read them."""
+"""The user of the Jobs that restore data. It can write keys, but not read them."""
 ADMIN = "_admin"
 """The unrestricted user of `cli.sh`. It is meant for people, and no program depends on it."""
 
@@ -169,16 +169,20 @@ RESTORE_COMMANDS = (
     "cluster|nodes",
     "del",
     "eval",
+    "exists",
     "flushall",
     "function|flush",
     "function|restore",
     "info",
+    "persist",
     "pexpireat",
     "restore",
     "select",
     "wait",
 )
 """The commands of the user `_restore`, besides those that build keys."""
+STAGING_MARK = "valkeyctl-restoring:"
+"""Follows the hash tag in the name under which `restore-keys` builds a large key."""
 _KEY_BUILDING_RULES = (
     # `%W~*` does not match the key with the empty name.
     *("%W~*", "%W~"),
@@ -186,6 +190,8 @@ _KEY_BUILDING_RULES = (
     *_allow("strlen", "llen", "scard", "zcard", "xlen"),
     # It includes the commands for the TTLs of fields, whose names Valkey 8 would reject.
     "+@hash",
+    # `RENAME` needs the permission to read its source.
+    f"(%W~* %W~ ~{{*}}{STAGING_MARK}* +rename)",
 )
 """The rules with which `_restore` writes strings, and large keys in pieces. `%W` denies `SET … GET` and `HGET`."""
 SOURCE_COMMANDS = ("cluster|slots", "dump", "function|dump", "info", "pexpiretime", "pttl", "scan", "select")

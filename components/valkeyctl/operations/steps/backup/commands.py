@@ -13,7 +13,7 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.labels import backup_name, verify_name
+from valkeyctl.kube.labels import backup_name, restore_keys_name, verify_name
 from valkeyctl.operations.steps.backup.runner import ReadyJob, ready_job, run_job
 from valkeyctl.operations.steps.pods.jobs import job_from, main_container, read_template
 
@@ -23,6 +23,15 @@ _DOWNLOAD_DEADLINE_S = 24 * 3600
 
 class BackupNotConfiguredError(ValkeyctlError):
     """The instance has no CronJob for backups."""
+
+
+@dataclass(frozen=True)
+class KeySelection:
+    """The keys to restore: those of `backup` that match the glob `pattern` and, without `overwrite`, are missing."""
+
+    backup: str
+    pattern: bytes
+    overwrite: bool
 
 
 @dataclass(frozen=True)
@@ -63,6 +72,12 @@ class Backups:
         job = self._job(backup_name(self.instance), "download", ["serve", name, f"--token-sha256={token_sha256}"])
         job["spec"]["activeDeadlineSeconds"] = _DOWNLOAD_DEADLINE_S
         return ready_job(self.api, job, self.operation, action="the download")
+
+    def restore_keys(self, keys: KeySelection, *, dry_run: bool) -> Mapping[str, Any]:
+        """Add keys of a backup to the running instance, or only count them. Returns what has become of each match."""
+        flags = [flag for flag, is_set in (("--overwrite", keys.overwrite), ("--dry-run", dry_run)) if is_set]
+        args = ["restore-keys", keys.backup, f"--match-hex={keys.pattern.hex()}", *flags]
+        return self._run(restore_keys_name(self.instance), "keys", "the restore of the keys", args)
 
     def release(self, name: str) -> Mapping[str, Any]:
         """Return a held backup to retention, which also clears the flag of the smaller backups after it."""
