@@ -6,6 +6,7 @@ This module creates no resource. The components and `children` do that.
 import json
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any, ClassVar, Final
 
@@ -184,6 +185,7 @@ class Servers[ArgsT: Args]:
         yield from colocation_warnings(args.scheduling) if args.replicas else ()
         yield volume_warning(args)
         yield headroom_warning(args)
+        yield from args.backup.schedule_warnings(datetime.now(UTC).date()) if args.backup else ()
 
     def _valkey_images(self) -> list[str]:
         return [self.args.server_image]

@@ -1,5 +1,6 @@
 """The spec key `backup`: its validation, and the resources that it declares."""
 
+from datetime import date
 from typing import Any
 
 import pulumi
@@ -293,3 +294,34 @@ def test_longest_interval_of_a_schedule(schedule: str, expected_s: int) -> None:
 )
 def test_backup_is_overdue_once_its_job_must_have_ended(settings: dict[str, Any], expected_s: int | None) -> None:
     assert Backup.model_validate({"schedule": "never", "destination": PVC, **settings}).max_age_s == expected_s
+
+
+@pytest.mark.parametrize(
+    ("schedule", "zone", "facts"),
+    [
+        ("0 2 * * *", "Europe/Berlin", ("02:00 on 2027-03-28", '"0 3 * * *"')),
+        ("30 2,14 * * 0", "America/New_York", ("02:30 on 2027-03-14", '"30 3,14 * * 0"')),
+        ("@daily", "America/Santiago", ("00:00 on 2027-09-05", '"0 1 * * *"')),
+        ("30 23 * * *", "America/Nuuk", ("23:30 on 2027-03-27", '"30 22 * * *"')),
+        ("15 2 * * *", "Australia/Lord_Howe", ("02:15 on 2027-10-03", '"15 3 * * *"')),
+        ("0 3 * * *", "Europe/Berlin", ()),
+        ("0 2 * * 1-5", "Europe/Berlin", ()),
+        ("*/5 * * * *", "Europe/Berlin", ()),
+        ("0 */2 * * *", "Europe/Berlin", ()),
+        ("0 2 * * *", "Asia/Tokyo", ()),
+        ("0 2 * * *", "Europe/Atlantis", ()),
+        ("never", "Europe/Berlin", ()),
+    ],
+)
+def test_run_that_the_zone_skips_is_named_with_an_alternative(schedule: str, zone: str, facts: tuple[str, ...]) -> None:
+    backup = Backup.model_validate(NIGHTLY | {"schedule": schedule, "timeZone": zone})
+    warnings = list(backup.schedule_warnings(date(2027, 1, 1)))
+    assert len(warnings) == bool(facts)
+    assert all(fact in warnings[0] for fact in facts)
+
+
+def test_preview_warns_of_a_skipped_drill(monkeypatch: pytest.MonkeyPatch) -> None:
+    warnings = []
+    monkeypatch.setattr("pulumi.log.warn", lambda message, *_, **__: warnings.append(message))
+    declare(backup=NIGHTLY | {"timeZone": "Europe/Berlin", "verify": {"schedule": "0 2 * * 0"}})
+    assert any("backup.verify.schedule" in warning for warning in warnings)

@@ -3,9 +3,11 @@
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from datetime import date
 from functools import partial
 from typing import Annotated, ClassVar
 from urllib.parse import urlsplit
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from pydantic import AfterValidator, Field
 
@@ -30,7 +32,7 @@ from ..validation import (
     matching,
     raise_problems,
 )
-from .schedule import longest_interval_s, valid_schedule
+from .schedule import longest_interval_s, skipped_run, valid_schedule
 
 RCLONE_IMAGE = "rclone/rclone:1.76.1"
 #: Wider than the rules of Amazon S3, because other servers allow more.
@@ -424,6 +426,20 @@ class Backup(JobSettings):
     def max_drill_age_s(self) -> int | None:
         """The same as `max_age_s` for the last restore drill."""
         return self._overdue_after_s(self.verify.schedule)
+
+    def schedule_warnings(self, today: date) -> Iterator[str]:
+        """Yield a warning for each schedule with a run in the next year that `time_zone` skips."""
+        try:
+            zone = ZoneInfo(self.time_zone)
+        except ZoneInfoNotFoundError:
+            return  # The API server validates the name, and its tz database can be newer.
+        for key, schedule in (("schedule", self.cron_schedule), ("verify.schedule", self.verify.schedule)):
+            if schedule and (run := skipped_run(schedule, zone, today)):
+                yield (
+                    f'backup.{key} is "{schedule}", but {zone.key} has no {run.time:%H:%M} on {run.time:%Y-%m-%d}, '
+                    f'when the clocks go forward, so Kubernetes skips that run. Use "{run.alternative}", or remove '
+                    "backup.timeZone to use UTC"
+                )
 
     def _overdue_after_s(self, schedule: str | None) -> int | None:
         if schedule is None:
