@@ -444,6 +444,363 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+  name: catalog-keys
+  namespace: shop
+spec:
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    metadata:
+      annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        reloader.stakater.com/ignore: 'true'
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: catalog
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      activeDeadlineSeconds: 3600
+      backoffLimit: 2
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            argocd.argoproj.io/compare-options: IgnoreExtraneous
+            argocd.argoproj.io/sync-options: Prune=false,Delete=false
+            example.com/owner: payments
+            linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: catalog
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+            team: payments
+        spec:
+          affinity:
+            nodeAffinity:
+              requiredDuringSchedulingIgnoredDuringExecution:
+                nodeSelectorTerms:
+                - matchExpressions:
+                  - key: topology.kubernetes.io/zone
+                    operator: In
+                    values:
+                    - zone-a
+                    - zone-b
+                    - zone-c
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - restore-keys
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - -c
+            - |
+              import _signal, os, sys, zipimport
+              _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+              if sys.version_info < (3, 15):
+                  sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
+              sys.dont_write_bytecode = True
+              def install(source, copy):
+                  from compression.zstd import ZstdDecompressor, ZstdError
+                  from hashlib import sha256
+                  def read(name):
+                      if name != "backup.pyz":
+                          return open(source + name, "rb").read()
+                      return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+                  try:
+                      files = {name: read(name) for name in "backup.pyz".split()}
+                  except (OSError, ZstdError):
+                      files = {}
+                  listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
+                  if sha256(listing.encode()).hexdigest() != "<code-digest>":
+                      sys.exit("ConfigMap catalog-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  for name, content in (*files.items(), (".verified", b"")):
+                      with open(copy + name, "wb") as file:
+                          file.write(content)
+              if not os.path.exists("/opt/valkey-code/.verified"):
+                  install("/opt/valkey-source/", "/opt/valkey-code/")
+              sys.path.insert(0, "/opt/valkey-code/backup.pyz")
+              __loader__ = zipimport.zipimporter(sys.path[0])
+              exec(__loader__.get_code("__main__"))
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: catalog
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/catalog
+            - name: VALKEY_ARCHITECTURE
+              value: cluster
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: VALKEY_USER
+              value: _restore
+            - name: VALKEY_SYSTEM_SECRET
+              value: /etc/valkey-system
+            - name: VALKEY_TLS
+              value: /etc/valkey-tls
+            - name: STORAGE_URL
+              value: s3://backups/$(POD_NAMESPACE)/catalog
+            - name: RCLONE_S3_PROVIDER
+              value: Other
+            - name: RCLONE_S3_ENDPOINT
+              value: https://s3.example.com
+            - name: STORAGE_RCLONE
+              value: /opt/rclone/rclone
+            - name: STORAGE_CA_FILE
+              value: /etc/storage-ca/ca.crt
+            - name: AWS_ACCESS_KEY_ID
+              valueFrom:
+                secretKeyRef:
+                  key: AWS_ACCESS_KEY_ID
+                  name: backup-credentials
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  key: AWS_SECRET_ACCESS_KEY
+                  name: backup-credentials
+            - name: HTTPS_PROXY
+              value: http://proxy:3128
+            image: registry.example.com/docker-hub/library/python:3.15.2-slim
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/valkey-source
+              name: code-source
+              readOnly: true
+            - mountPath: /opt/valkey-code
+              name: code
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /etc/valkey-system
+              name: system
+              readOnly: true
+            - mountPath: /etc/valkey-tls
+              name: tls
+              readOnly: true
+            - mountPath: /opt/rclone
+              name: job-rclone
+              readOnly: true
+            - mountPath: /etc/storage-ca
+              name: job-storage-ca
+              readOnly: true
+            - mountPath: /scratch
+              name: job-scratch
+          enableServiceLinks: false
+          imagePullSecrets:
+          - name: registry
+          initContainers:
+          - command:
+            - cp
+            - /usr/local/bin/rclone
+            - /opt/rclone
+            image: registry.example.com/docker-hub/rclone/rclone:1.76.1
+            name: rclone
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/rclone
+              name: job-rclone
+          - image: example.com/modules:1
+            name: modules
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /out
+              name: modules
+          - command:
+            - sh
+            - -c
+            - printf %s "$SCRATCH_CONFIG" >/scratch/valkey.conf && exec valkey-server /scratch/valkey.conf
+            env:
+            - name: MALLOC_CONF
+              value: lg_extent_max_active_fit:32
+            - name: JE_MALLOC_CONF
+              value: lg_extent_max_active_fit:32
+            - name: SCRATCH_CONFIG
+              value: |
+                loadmodule "/opt/modules/libjson.so"
+                port "0"
+                unixsocket "/scratch/server.sock"
+                unixsocketperm "666"
+                dir "/scratch"
+                dbfilename "dump.rdb"
+                logfile "/scratch/server.log"
+                loglevel "warning"
+                save ""
+                databases "1024"
+                rdbcompression "no"
+                enable-debug-command "local"
+                aof-use-rdb-preamble "no"
+                hz "100"
+            image: registry.example.com/docker-hub/valkey/valkey:9.1.5
+            name: scratch
+            resources:
+              limits:
+                memory: 4Gi
+              requests:
+                cpu: '1'
+                memory: 4Gi
+            restartPolicy: Always
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /scratch
+              name: job-scratch
+            - mountPath: /opt/modules
+              name: modules
+          nodeSelector:
+            disk: ssd
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: catalog-backup
+          terminationGracePeriodSeconds: 30
+          tolerations:
+          - effect: NoSchedule
+            key: dedicated
+            operator: Equal
+            value: valkey
+          volumes:
+          - configMap:
+              name: catalog-backup-<code-digest>
+            name: code-source
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 8Mi
+            name: code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - name: system
+            secret:
+              defaultMode: 288
+              items:
+              - key: _restore
+                path: _restore
+              secretName: catalog-system
+          - name: tls
+            secret:
+              defaultMode: 288
+              items:
+              - key: ca.crt
+                path: ca.crt
+              - key: tls.crt
+                path: tls.crt
+              - key: tls.key
+                path: tls.key
+              secretName: catalog-tls
+          - emptyDir: {}
+            name: job-rclone
+          - name: job-storage-ca
+            secret:
+              defaultMode: 288
+              items:
+              - key: ca.crt
+                path: ca.crt
+              secretName: s3-ca
+          - emptyDir: {}
+            name: job-scratch
+          - emptyDir: {}
+            name: modules
+  schedule: '@yearly'
+  successfulJobsHistoryLimit: 1
+  suspend: true
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/catalog
+  labels:
+    app.kubernetes.io/component: cluster
+    app.kubernetes.io/instance: catalog
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
   name: catalog-verify
   namespace: shop
 spec:

@@ -322,6 +322,260 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+  name: cache-keys
+  namespace: valkey
+spec:
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    metadata:
+      annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        reloader.stakater.com/ignore: 'true'
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: cache
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      activeDeadlineSeconds: 3600
+      backoffLimit: 2
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            argocd.argoproj.io/compare-options: IgnoreExtraneous
+            argocd.argoproj.io/sync-options: Prune=false,Delete=false
+            linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: cache
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - restore-keys
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - -c
+            - |
+              import _signal, os, sys, zipimport
+              _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+              if sys.version_info < (3, 15):
+                  sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
+              sys.dont_write_bytecode = True
+              def install(source, copy):
+                  from compression.zstd import ZstdDecompressor, ZstdError
+                  from hashlib import sha256
+                  def read(name):
+                      if name != "backup.pyz":
+                          return open(source + name, "rb").read()
+                      return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+                  try:
+                      files = {name: read(name) for name in "backup.pyz".split()}
+                  except (OSError, ZstdError):
+                      files = {}
+                  listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
+                  if sha256(listing.encode()).hexdigest() != "<code-digest>":
+                      sys.exit("ConfigMap cache-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  for name, content in (*files.items(), (".verified", b"")):
+                      with open(copy + name, "wb") as file:
+                          file.write(content)
+              if not os.path.exists("/opt/valkey-code/.verified"):
+                  install("/opt/valkey-source/", "/opt/valkey-code/")
+              sys.path.insert(0, "/opt/valkey-code/backup.pyz")
+              __loader__ = zipimport.zipimporter(sys.path[0])
+              exec(__loader__.get_code("__main__"))
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: cache
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/cache
+            - name: VALKEY_ARCHITECTURE
+              value: replica
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: VALKEY_USER
+              value: _restore
+            - name: VALKEY_SYSTEM_SECRET
+              value: /etc/valkey-system
+            - name: STORAGE_URL
+              value: /backups/$(POD_NAMESPACE)/cache
+            - name: STORAGE_VOLUME
+              value: /backups
+            image: python:3.15.2-slim
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/valkey-source
+              name: code-source
+              readOnly: true
+            - mountPath: /opt/valkey-code
+              name: code
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /etc/valkey-system
+              name: system
+              readOnly: true
+            - mountPath: /backups
+              name: job-storage
+              readOnly: true
+            - mountPath: /scratch
+              name: job-scratch
+          enableServiceLinks: false
+          initContainers:
+          - command:
+            - sh
+            - -c
+            - printf %s "$SCRATCH_CONFIG" >/scratch/valkey.conf && exec valkey-server /scratch/valkey.conf
+            env:
+            - name: MALLOC_CONF
+              value: lg_extent_max_active_fit:32
+            - name: JE_MALLOC_CONF
+              value: lg_extent_max_active_fit:32
+            - name: SCRATCH_CONFIG
+              value: |
+                port "0"
+                unixsocket "/scratch/server.sock"
+                unixsocketperm "666"
+                dir "/scratch"
+                dbfilename "dump.rdb"
+                logfile "/scratch/server.log"
+                loglevel "warning"
+                save ""
+                databases "1024"
+                rdbcompression "no"
+                enable-debug-command "local"
+                aof-use-rdb-preamble "no"
+                hz "100"
+            image: valkey/valkey:9.1.5
+            name: scratch
+            resources:
+              limits:
+                memory: 256Mi
+              requests:
+                cpu: 100m
+                memory: 256Mi
+            restartPolicy: Always
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /scratch
+              name: job-scratch
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 999
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: cache-backup
+          terminationGracePeriodSeconds: 30
+          volumes:
+          - configMap:
+              name: cache-backup-<code-digest>
+            name: code-source
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 8Mi
+            name: code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - name: system
+            secret:
+              defaultMode: 288
+              items:
+              - key: _restore
+                path: _restore
+              secretName: cache-system
+          - name: job-storage
+            persistentVolumeClaim:
+              claimName: backups
+              readOnly: true
+          - emptyDir: {}
+            name: job-scratch
+  schedule: '@yearly'
+  successfulJobsHistoryLimit: 1
+  suspend: true
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/cache
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: cache
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
   name: cache-verify
   namespace: valkey
 spec:

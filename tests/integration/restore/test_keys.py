@@ -145,7 +145,8 @@ def test_interrupted_large_key_leaves_nothing(
 
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru", "allkeys-lru"])
 def test_only_a_cache_evicts_other_keys_for_the_restored_ones(policy: str, pod: JobPod, scratch: ScratchServer) -> None:
-    with running(NEWEST) as servers:
+    # The backup creates a replication backlog, whose default size is all of this `maxmemory`.
+    with running(NEWEST, **{"repl-backlog-size": "256kb"}) as servers:
         servers.write(*(("SET", f"shop:{number}", "x" * 2000) for number in range(6000)))
         store_backup(servers, pod.storage)
         servers.on_all(("FLUSHALL",), ("CONFIG", "SET", "maxmemory", "10mb", "maxmemory-policy", policy))

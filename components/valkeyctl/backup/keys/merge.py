@@ -198,8 +198,8 @@ class _Write:
 
 def _set_command(entry: Entry) -> _Write:
     key, expires_at, value = entry
-    expiry = ("PXAT", expires_at) if expires_at else ()
-    return _Write(key, len(key) + len(value), ("SET", key, value, *expiry))
+    command = ("SET", key, value, "PXAT", expires_at) if expires_at else ("SET", key, value)
+    return _Write(key, len(key) + len(value), command)
 
 
 def _restore_command(entry: Entry) -> _Write:
