@@ -212,7 +212,7 @@ def test_runtime_files_are_accessible_only_to_owner_and_group(pod: Pod) -> None:
         assert path.stat().st_mode & (needed | 0o007) == needed, path
 
 
-@core_on_newest
+@each_version
 def test_scan_continues_on_another_member_if_the_server_has_a_seed(version: str, tmp_path: Path) -> None:
     """The Pods have no version label, as with an image whose tag has none."""
     keys = {f"key:{number}" for number in range(2000)}
