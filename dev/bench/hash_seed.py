@@ -5,8 +5,9 @@ With one seed, a replica receives the keys in the order of its own hash table. T
 
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import cast
 
 from dev.bench.record import argument_parser, core_ms, print_sample, save
 from dev.bench.table import Row, report
@@ -43,8 +44,20 @@ def measure(keys: int, *, is_shared: bool) -> Sample:
         eventually(lambda: group.replication_info(SECOND)["master_link_status"] == "up")
         sync_s = time.monotonic() - started
         with group.client(SECOND) as client:
-            cpu: Mapping[str, float] = client.info("cpu")
+            cpu = cast("Mapping[str, float]", client.info("cpu"))
     return Sample(is_shared, round(sync_s, 2), round(cpu["used_cpu_user"] + cpu["used_cpu_sys"], 2), core_ms())
+
+
+def rows(samples: Sequence[Sample]) -> list[Row]:
+    """Summarize the samples against the targets."""
+    shared = [sample for sample in samples if sample.is_shared]
+    baseline = [sample for sample in samples if not sample.is_shared]
+    times = ([one.sync_s for one in shared], [one.sync_s for one in baseline])
+    cpu = ([one.replica_cpu_s for one in shared], [one.replica_cpu_s for one in baseline])
+    return [
+        Row("full sync", "s", *times, max_ratio=MAX_TIME_RATIO),
+        Row("CPU time of the replica", "s", *cpu, max_ratio=MAX_TIME_RATIO),
+    ]
 
 
 def main() -> int:
@@ -58,16 +71,7 @@ def main() -> int:
         print_sample(samples[-1])
     if arguments.keep:
         save("hash_seed", samples)
-    shared = [sample for sample in samples if sample.is_shared]
-    baseline = [sample for sample in samples if not sample.is_shared]
-    times = ([one.sync_s for one in shared], [one.sync_s for one in baseline])
-    cpu = ([one.replica_cpu_s for one in shared], [one.replica_cpu_s for one in baseline])
-    return report(
-        [
-            Row("full sync", "s", *times, max_ratio=MAX_TIME_RATIO),
-            Row("CPU time of the replica", "s", *cpu, max_ratio=MAX_TIME_RATIO),
-        ]
-    )
+    return report(rows(samples))
 
 
 if __name__ == "__main__":

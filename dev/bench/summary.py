@@ -67,7 +67,6 @@ GROWTH = (
     Comparison("commands", "top", "`top` of 30 shards", "3 shards"),
     Comparison("top_keys", "2,000,000 keys: command", "`top --keys` of two million keys", "200,000 keys"),
     Comparison("top_keys", "2,000,000 keys: slowest read", "A client's slowest read meanwhile", "Without the command"),
-    Comparison("hash_seed", "full sync", "Full sync with a shared `hash-seed`", "Random seeds"),
     Comparison("commands", "preview", "Preview of 30 instances", "3 instances"),
     Comparison("commands", "preview with the policy pack", "The same with the policy pack", "3 instances"),
 )
