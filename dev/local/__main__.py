@@ -19,8 +19,10 @@ from .cluster.cluster import Cluster, current
 from .cluster.layout import Node
 from .cluster.network import api_side
 from .errors import LocalError, NoClusterError
+from .images.recipes import with_valkey
 from .progress import Progress
 from .status import print_status
+from .toolchain.host_tools import selected_valkey
 
 app = typer.Typer(
     description="Run a local Kubernetes cluster in Linux namespaces, with the Pulumi tools to deploy to it.",
@@ -67,7 +69,7 @@ def up(
         if not cluster.layout.record.exists() and not cluster.cgroups.exists():
             preflight.check_privileges(cluster.cgroups, paths.cache_dir())
         built = tools.ensure(progress)
-        available = images.ensure(progress)
+        available = images.ensure(progress, with_valkey(selected_valkey()))
         created = bring_up.ensure(cluster, built, available, progress)
         progress.log("The cluster is ready")
         variables = environment.merged(_exports(cluster, built))

@@ -9,7 +9,7 @@ from ..progress import Progress
 from ..toolchain import build as tool_build
 from ..toolchain import golang, rclone
 from . import archive, layer, registry, rootfs
-from .recipes import Debian, File, Program, Rclone, Recipe, version_in
+from .recipes import Debian, File, HostPrograms, Program, Rclone, Recipe, version_in
 
 _BUILD_MODULES = (archive, layer, rootfs)
 """Modules that determine the image contents. Their source is part of the cache key, so any edit rebuilds all images."""
@@ -20,12 +20,14 @@ def entry_of(recipe: Recipe) -> Path:
     parts = [repr(recipe).encode(), *(Path(str(module.__file__)).read_bytes() for module in _BUILD_MODULES)]
     if isinstance(recipe.source, Program):
         parts.append(recipe.source.tool.key().encode())
+    if isinstance(recipe.source, HostPrograms):
+        parts.extend(program.read_bytes() for program in recipe.source.programs)
     return images_dir() / f"{recipe.name}-{cache_key(parts)}.tar"
 
 
 def make(recipe: Recipe, target: Path, progress: Progress) -> None:
     """Write the image archive to `target`, using its parent directory as scratch space. Raises LocalError."""
-    if registry.is_reachable(registry.host_of(recipe.repository)):
+    if not isinstance(recipe.source, HostPrograms) and registry.is_reachable(registry.host_of(recipe.repository)):
         try:
             registry.pull(recipe.public_ref, _pulled_refs(recipe), target)
         except registry.PullError as error:
@@ -36,6 +38,11 @@ def make(recipe: Recipe, target: Path, progress: Progress) -> None:
     root = target.parent / "root"
     if isinstance(recipe.source, Debian):
         rootfs.unpack(recipe.source, root, log_name=recipe.name)
+    elif isinstance(recipe.source, HostPrograms):
+        rootfs.unpack(recipe.source.base, root, log_name=recipe.name)
+        for program in recipe.source.programs:
+            shutil.copy(program, root / "usr/local/bin")
+            (root / "usr/local/bin" / program.name).chmod(0o755)
     elif isinstance(recipe.source, Rclone):
         rootfs.unpack(recipe.source.base, root, log_name=recipe.name)
         rootfs.add((File("usr/local/bin", mode=0o755, folder=True),), root)
@@ -50,7 +57,7 @@ def make(recipe: Recipe, target: Path, progress: Progress) -> None:
     version = rootfs.version(recipe, root) if recipe.ask_version else recipe.tag
     refs = recipe.refs_of(version)
     if recipe.ask_version and recipe.public_ref != refs[0]:
-        progress.log(f"{recipe.public_ref} is not available; using Debian's version {version} instead")
+        progress.log(f"{recipe.public_ref} is not available; using version {version} instead")
     layer_file = target.parent / "layer.tar"
     digest = layer.write(root, layer_file)
     archive.write(target, refs, recipe.config, layer_file, digest)

@@ -11,9 +11,10 @@ The `repr` of a recipe is part of the image's cache key. Renaming a class or fie
 """
 
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 
-from ..toolchain import rclone
+from ..toolchain import host_tools, rclone
 from ..toolchain.recipes import PAUSE
 from ..toolchain.recipes import Recipe as Tool
 
@@ -67,6 +68,14 @@ class Rclone:
 
 
 @dataclass(frozen=True)
+class HostPrograms:
+    """An image source: programs of the host, in /usr/local/bin, on top of Debian packages. It is never pulled."""
+
+    base: Debian
+    programs: tuple[Path, ...]
+
+
+@dataclass(frozen=True)
 class File:
     """A file, symbolic link or directory to add on top of the packages."""
 
@@ -101,7 +110,7 @@ class Recipe:
     """Fully qualified repository, e.g. "docker.io/valkey/valkey"."""
     tag: str
     """Tag of the public image, which is pulled if the registry is reachable."""
-    source: Debian | Program | Rclone
+    source: Debian | HostPrograms | Program | Rclone
     config: Config
     files: tuple[File, ...] = ()
     ask_version: tuple[str, ...] = ()
@@ -153,6 +162,10 @@ exec "$@"
 """
 
 
+def _valkey_packages(minor: str) -> Debian:
+    return Debian(VALKEY_SUITES[minor], (*_BASE, *_VALKEY), ("sh", "-ec", _VALKEY_SETUP))
+
+
 def _valkey(tag: str, previous: str) -> Recipe:
     """Return the recipe for a pinned tag. `previous` is the tag that the last release pins, for the upgrade test."""
     minor = ".".join(tag.split(".")[:2])
@@ -160,7 +173,7 @@ def _valkey(tag: str, previous: str) -> Recipe:
         name=f"valkey-{minor}",
         repository="docker.io/valkey/valkey",
         tag=tag,
-        source=Debian(VALKEY_SUITES[minor], (*_BASE, *_VALKEY), ("sh", "-ec", _VALKEY_SETUP)),
+        source=_valkey_packages(minor),
         config=Config(
             entrypoint=("docker-entrypoint.sh",),
             command=("valkey-server",),
@@ -245,3 +258,17 @@ ALL = (
         config=Config(entrypoint=("/pause",), user="65535:65535"),
     ),
 )
+
+
+def with_valkey(build: host_tools.ValkeyBuild | None) -> tuple[Recipe, ...]:
+    """Return `ALL`, in which `build` supplies the image of its minor version, in place of any package."""
+    if build is None:
+        return ALL
+    name = f"valkey-{build.minor}"
+    newest = max(VALKEY_SUITES, key=lambda minor: tuple(map(int, minor.split("."))))
+    by_name = {recipe.name: recipe for recipe in ALL}
+    unpackaged = replace(by_name[f"valkey-{newest}"], name=name, tag=build.version, tags=("{version}", "{minor}"))
+    # The newest packages supply the libraries, because a program also runs with a newer C library than its own.
+    source = HostPrograms(_valkey_packages(newest), tuple(build.folder / one for one in host_tools.VALKEY_PROGRAMS))
+    by_name[name] = replace(by_name.get(name, unpackaged), source=source)
+    return tuple(by_name.values())

@@ -16,6 +16,8 @@ from .recipes import KUBERNETES_VERSION
 Version = tuple[int, ...]
 KUBERNETES_VARIABLE = "LOCAL_KUBERNETES_BIN"
 CONTAINERD_VARIABLE = "LOCAL_CONTAINERD_BIN"
+VALKEY_VARIABLE = "LOCAL_VALKEY_BIN"
+VALKEY_PROGRAMS = ("valkey-server", "valkey-cli")
 _CONTAINERD_PROGRAMS = ("containerd", "containerd-shim-runc-v2")
 _PROBE_TIMEOUT_S = 20
 _KUBE_MINOR = int(KUBERNETES_VERSION.split(".")[1])
@@ -59,7 +61,7 @@ KUBE_ROUTER = ToolRequirement("kube-router", ("--version",), (2, 1), (3,))
 def find(requirement: ToolRequirement) -> Path | None:
     """Return the program on PATH if its version is supported, otherwise None. Ignores the tool cache."""
     path = program_on_path(requirement.program)
-    return path if path is not None and requirement.accepts(_version(path, requirement)) else None
+    return path if path is not None and requirement.accepts(_version(path, requirement.arguments)) else None
 
 
 def find_all(requirements: Iterable[ToolRequirement]) -> dict[str, Path] | None:
@@ -109,6 +111,37 @@ def selected_containerd() -> Path | None:
     return Path(folder, "containerd").absolute()
 
 
+@dataclass(frozen=True)
+class ValkeyBuild:
+    """A directory with the `VALKEY_PROGRAMS`. `version` is the server's, such as "9.2.2"."""
+
+    folder: Path
+    version: str
+
+    @property
+    def minor(self) -> str:
+        """The minor version, such as "9.2"."""
+        return ".".join(self.version.split(".")[:2])
+
+
+def selected_valkey() -> ValkeyBuild | None:
+    """Return the build in the directory that `LOCAL_VALKEY_BIN` names, or None if the variable is not set.
+
+    Raises BuildError if a program is missing there or does not run, because a package's would then run unnoticed.
+    """
+    folder = os.environ.get(VALKEY_VARIABLE)
+    if not folder:
+        return None
+    server = Path(folder, "valkey-server").absolute()
+    if missing := [name for name in VALKEY_PROGRAMS if not os.access(Path(folder, name), os.X_OK)]:
+        cause = f"{folder} lacks {' and '.join(missing)}"
+    elif version := _version(server, ("--version",)):
+        return ValkeyBuild(server.parent, ".".join(map(str, version)))
+    else:
+        cause = f"`{server} --version` prints no version"
+    raise BuildError(f"cannot use {VALKEY_VARIABLE}", cause=cause, fix="correct or unset the variable")
+
+
 def program_on_path(name: str) -> Path | None:
     """Search PATH like `shutil.which`, skipping directories inside the tool cache."""
     cache = str(cache_dir())
@@ -123,14 +156,14 @@ def version_in(text: str) -> Version | None:
     return tuple(int(number) for number in found.group(1).split(".")) if found else None
 
 
-def _version(path: Path, requirement: ToolRequirement) -> Version | None:
+def _version(path: Path, arguments: tuple[str, ...]) -> Version | None:
     """Return the program's version. Cached by path, size and mtime, since some programs take a second to print it."""
     status = path.stat()
-    key = f"{path} {status.st_size} {status.st_mtime_ns} {' '.join(requirement.arguments)}"
+    key = f"{path} {status.st_size} {status.st_mtime_ns} {' '.join(arguments)}"
     cache_file = cache_dir() / "versions.json"
     outputs = _read_cache(cache_file)
     if key not in outputs:
-        output = _run_version_command(path, requirement)
+        output = _run_version_command(path, arguments)
         if not output:
             return None
         outputs[key] = output
@@ -141,10 +174,10 @@ def _version(path: Path, requirement: ToolRequirement) -> Version | None:
     return version_in(outputs[key])
 
 
-def _run_version_command(path: Path, requirement: ToolRequirement) -> str:
+def _run_version_command(path: Path, arguments: tuple[str, ...]) -> str:
     try:
         result = subprocess.run(
-            [path, *requirement.arguments],
+            [path, *arguments],
             check=False,
             cwd="/",
             env={**os.environ, "PULUMI_SKIP_UPDATE_CHECK": "true"},

@@ -1,8 +1,8 @@
 """Server binaries for the tests and the catalog of directives: each supported Valkey minor version, and one Redis.
 
-A `valkey-server` on PATH serves for its own minor version. The others are Debian's and conda-forge's builds. Each is
-fetched into the cache on first use, with its libraries, so it does not depend on the host's release. Unpacking Debian's
-needs root, and installs no service on the host.
+A `valkey-server` in `LOCAL_VALKEY_BIN`, or else on PATH, serves for its own minor version. The others are Debian's and
+conda-forge's builds. Each is fetched into the cache on first use, with its libraries, so it does not depend on the
+host's release. Unpacking Debian's needs root, and installs no service on the host.
 """
 
 import hashlib
@@ -41,6 +41,9 @@ _TIMEOUT_S = 120
 
 def binary(version: str) -> Path:
     """Return the server of a Valkey minor version, such as "9.1", or of `REDIS`. Idempotent. Raises LocalError."""
+    selected = host_tools.selected_valkey()
+    if selected is not None and selected.minor == version:
+        return selected.folder / "valkey-server"
     return _on_path(version) or fetched(version)
 
 
@@ -85,6 +88,11 @@ def _unpack(source: Debian, root: Path) -> None:
 
 def _unpack_valkey(root: Path) -> None:
     """Unpack the packages of which the local cluster's image of that version is built."""
+    if root.name not in VALKEY_SUITES:
+        raise BuildError(
+            f"no package has Valkey {root.name}",
+            fix=f"set {host_tools.VALKEY_VARIABLE} to a directory with its valkey-server and valkey-cli",
+        )
     _unpack(Debian(VALKEY_SUITES[root.name], ("valkey-tools",)), root)
     _add_launcher(root, _VALKEY_PROGRAM)
     _add_launcher(root, "valkey-cli", "bin/valkey-cli")
