@@ -51,9 +51,7 @@ spec:
       image: python:3.15.2
       env:
         - {name: PATH, value: "/share/bin:/usr/local/bin:/usr/bin:/bin"}
-        # The operator runs the Pod as user 1000, who has no entry in this image's /etc/passwd.
         - {name: HOME, value: /share/home}
-        - {name: USER, value: pulumi}
       resources:
         requests: {cpu: 100m, memory: 1Gi}
       podTemplate:
@@ -61,7 +59,16 @@ spec:
           initContainers:
             - name: install-pulumi
               image: pulumi/pulumi-base:3.284.0
-              command: [sh, -c, "mkdir -p /share/home && cp -R /pulumi/bin /share"]
+              # The operator runs the Pod as user 1000, and Pulumi needs an entry for it in /etc/passwd.
+              command:
+                - sh
+                - -ec
+                - |
+                  cp -R /pulumi/bin /share
+                  mkdir -p /share/home
+                  echo pulumi:x:1000:1000::/share/home:/bin/sh > /share/passwd
               securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
               volumeMounts: [{name: share, mountPath: /share}]
-          containers: [{name: pulumi}]
+          containers:
+            - name: pulumi
+              volumeMounts: [{name: share, mountPath: /etc/passwd, subPath: passwd, readOnly: true}]

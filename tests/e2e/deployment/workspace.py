@@ -93,6 +93,7 @@ class Workspace:
 
     def _start(self, kube: Kube) -> None:
         namespace = self._laptop.namespace
+        self._run_init_container()
         (self._folder / "home" / ".pulumi" / "plugins").mkdir(parents=True)
         writable = (self._folder, self._laptop.backend)
         subprocess.run(["chown", "-R", f"{USER_ID}:{USER_ID}", *writable], check=True, timeout=60)
@@ -108,6 +109,13 @@ class Workspace:
             return (kube.get("pods", namespace, POD) or {}).get("status", {}).get("phase") == "Running"
 
         eventually("the workspace Pod runs", is_running, timeout_s=START_TIMEOUT_S)
+
+    def _run_init_container(self) -> None:
+        """Run the example's init container on the host, with this folder as `/share`. It has no CLI to copy."""
+        pod = self._example["Stack"]["spec"]["workspaceTemplate"]["spec"]["podTemplate"]["spec"]
+        *shell, script = pod["initContainers"][0]["command"]
+        script = script.replace("cp -R /pulumi/bin /share", "").replace(" /share/", " ./")
+        subprocess.run([*shell, script], cwd=self._folder, check=True, timeout=60)
 
     def pod(self) -> Object:
         """Return the manifest of the Pod, with the operator's default security profile."""
@@ -159,6 +167,7 @@ class Workspace:
         return {
             **{str(path): path for path in same_path if path.exists()},
             CHECKOUT_IN_POD: self.stack.project,
+            "/etc/passwd": self._folder / "passwd",
             home: self._folder / "home",
             f"{home}/.pulumi/plugins": Path(self._laptop.env["PULUMI_HOME"]) / "plugins",
         }
