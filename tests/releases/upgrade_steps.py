@@ -24,6 +24,9 @@ def upgraded(config: Mapping[str, Any]) -> dict[str, Any]:
     for name, effective in with_defaults(result.get("valkey:defaults") or {}, instances).items():
         if not effective.get("persistence"):
             instances[name]["persistence"] = False
+        settings = effective.get("config") or {}
+        if effective.get("persistence") and settings.get("appendonly") in (False, "no") and settings.get("save") == "":
+            instances[name].setdefault("config", {})["save"] = "3600 1 300 100 60 10000"
         if effective.get("backup") and not effective["backup"].get("schedule"):
             instances[name].setdefault("backup", {})["schedule"] = "never"
         if python_problem((effective.get("agent") or {}).get("image", "")):

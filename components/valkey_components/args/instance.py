@@ -186,7 +186,7 @@ class Exporter(Model):
 
 
 class Persistence(Model):
-    """A PVC for each Pod. For servers, it also enables AOF by default."""
+    """A PVC for each Pod. For servers, it also enables AOF by default, or else Valkey's save points."""
 
     size: VolumeSize = Field(
         description="Size of each Pod's volume. A larger size expands the volumes in place, and a smaller one replaces "
@@ -644,6 +644,12 @@ def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]
         yield Problem(("config", name), config[name], reason)
 
 
+_NOTHING_STORED = (
+    "would leave the volumes empty, because appendonly is off too. Remove one of the two settings, or set "
+    "persistence: false to keep the data only in memory"
+)
+
+
 def _config_rules(args: InstanceSettings, replicas: int, config: dict[str, str]) -> Iterator[tuple[str, str]]:
     if args.tls is None:
         needs_tls = "has no effect without TLS; set networking.tls"
@@ -653,6 +659,8 @@ def _config_rules(args: InstanceSettings, replicas: int, config: dict[str, str])
             yield "appendonly", "requires a volume for the AOF; set persistence"
         if config.get("save", ""):
             yield "save", "requires a volume for the RDB file; set persistence"
+    elif config.get("appendonly", "").lower() == "no" and "save" in config and not config["save"].strip():
+        yield "save", _NOTHING_STORED
     if int(config.get("min-replicas-to-write", 0)) > replicas:
         yield "min-replicas-to-write", too_few_replicas_reason(replicas)
     if "cluster-node-timeout" in config:

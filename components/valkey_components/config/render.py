@@ -49,6 +49,8 @@ MAX_SYNC_S = 540
 #: Default `cluster-node-timeout`. Valkey's default of 15 s leaves a shard without a primary for about 20 s. A much
 #: lower value would mark busy nodes as failed.
 NODE_TIMEOUT_MS = 5000
+#: Valkey's own default of `save`. It applies to a volume without an AOF, which would otherwise store nothing.
+SAVE_POINTS = "3600 1 300 100 60 10000"
 #: A directive that was added in Valkey 9.1.
 SAVE_BEHAVIOR = "cluster-config-save-behavior"
 
@@ -183,12 +185,6 @@ def _server_defaults(args: Settings) -> dict[str, str]:
     }
 
 
-def persists_data(args: Settings) -> bool:
-    """Return whether the data survives a graceful stop. That requires a volume, and either AOF or RDB save points."""
-    settings = _effective_settings(args)
-    return args.persistence is not None and (settings["appendonly"] == "yes" or bool(settings["save"].strip()))
-
-
 def _unsupported_by_older_versions(args: Settings) -> dict[str, str]:
     """Return, for each older minor version, the space-separated live settings that its servers cannot apply.
 
@@ -221,10 +217,13 @@ def grace_period_s(args: Settings) -> int:
     """Return the servers' termination grace period in seconds: the one in the spec, or else a safe default.
 
     The default also covers waiting for a syncing replica if none is in sync, and writing the data to a volume. Without
-    a volume, only that replica can save the data, so the wait grows with the memory limit above 1 GiB.
+    a volume, only that replica can save the data, so the wait grows with the memory limit above 1 GiB. So does the time
+    for a volume without an AOF, to which a stopping server writes all its data.
     """
     extra_gib = max(0.0, (memory_limit(args) or 0) / (1 << 30) - 1)
-    saving_s = FLUSH_S if args.persistence else min(MAX_SYNC_S, math.ceil(SYNC_S_PER_GIB * extra_gib))
+    uses_aof = _effective_settings(args)["appendonly"] == "yes"
+    snapshot_s = 0 if uses_aof else min(MAX_SYNC_S, math.ceil(SYNC_S_PER_GIB * extra_gib))
+    saving_s = max(FLUSH_S, snapshot_s) if args.persistence else snapshot_s
     default_s = math.ceil(PRESTOP_WAIT_S) + min_grace_period_s(args) + saving_s
     return args.termination_grace_period_s or default_s
 
@@ -260,7 +259,7 @@ def volume_warning(args: Settings) -> str:
 
     Each copy counts as `maxmemory`, because the files are not compressed. The policy `volume-size` has the same sum.
     """
-    if args.persistence is None or not persists_data(args):
+    if args.persistence is None:
         return ""
     settings = _effective_settings(args)
     data = memory_bytes(settings.get(MAXMEMORY, "0")) or memory_limit(args) or 0
@@ -301,6 +300,8 @@ def _effective_settings(args: Settings) -> dict[str, str]:
     }
     applied.pop(COORDINATOR_SETTING, None)  # It becomes an argument of the module.
     settings = {**_defaults(args), **{name: normalize(name, str(value)) for name, value in applied.items()}}
+    if args.persistence is not None and settings["appendonly"] == "no" and "save" not in applied:
+        settings["save"] = SAVE_POINTS
     if not args.resources.limits.memory:
         return settings
     maxmemory = memory_bytes(settings[MAXMEMORY]) if MAXMEMORY in settings else None

@@ -238,7 +238,11 @@ def defaults() -> Iterator[str]:
                 "yes with `persistence`, otherwise no",
                 "A crash loses only the last one or two seconds of writes.",
             ),
-            ("`save`", '""', "RDB snapshots in addition to the AOF would only cost memory and time."),
+            (
+                "`save`",
+                '"", or Valkey\'s default for a volume without an AOF',
+                "RDB snapshots in addition to the AOF would only cost memory and time.",
+            ),
         ]
     )
 

@@ -116,18 +116,6 @@ def test_pause_settings_are_applied_before_scale_down(architecture: str, config:
     assert all(f'{name} "{value}"\n' in live for name, value in expected.items())
 
 
-@pytest.mark.parametrize(
-    ("config", "persistent"),
-    [({}, True), ({"appendonly": False, "save": "3600 1"}, True), ({"appendonly": False}, False)],
-    ids=["AOF", "RDB", "neither"],
-)
-def test_volume_counts_as_persistent_only_with_aof_or_rdb(config: dict[str, Any], *, persistent: bool) -> None:
-    """Without either, a rollout that replaces the only member of a shard requires consent."""
-    stack = declare("cluster", persistence=VOLUME, config=config, replicas=0)
-    assert stack["SlotAssignment sessions"].inputs["persistent"] is persistent
-    assert stack["Preflight sessions"].inputs["persistent"] is persistent
-
-
 @pytest.mark.parametrize("allowed", [False, True])
 def test_only_the_spec_consents_to_data_loss_and_downtime(*, allowed: bool) -> None:
     stack = declare("cluster", **({"allowDataLoss": "restore-1-0123abcd", "allowDowntime": True} if allowed else {}))

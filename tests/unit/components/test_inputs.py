@@ -331,7 +331,7 @@ def test_unknown_image_does_not_hide_a_bootstrap_without_storage() -> None:
 
 @pytest.mark.parametrize("error", [KeyError, ValueError])
 def test_bug_in_a_manifest_is_not_taken_for_an_unknown_value(error: type[Exception]) -> None:
-    with mock.patch("valkey_components.servers.persists_data", side_effect=error), pytest.raises(error):
+    with mock.patch("valkey_components.servers.settings_input", side_effect=error), pytest.raises(error):
         replica(lambda: {"restart": unknown()}, preview=True)
 
 

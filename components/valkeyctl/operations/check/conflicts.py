@@ -190,7 +190,7 @@ def _obstacles(change: Change, pods: ExistingPods) -> Iterator[str]:
     if not (is_persistent and new.persistent):
         yield (
             "All Pods must stop for this change, and would lose their data. Add `persistence` first, in an earlier "
-            "`pulumi up`, and keep `appendonly` or `save` enabled. If the instance was never Ready, remove it from the "
+            "`pulumi up`. If the instance was never Ready, remove it from the "
             "program for one `pulumi up` instead."
         )
     for path in _fixed_changes(change, published):

@@ -80,14 +80,11 @@ def refuse_unsafe(change: Change, live: InstanceStatus | None, *, runs: bool = T
     # that was never Ready is exempt too; its rollout still needs `allowDataLoss` to discard a copy.
     involves_pause = was_paused or new.paused
     was_ready = live is None or live.formed
-    consent = new.consent_after(live.consent.used if live else 0, Loss.LOST_DATA)
     if runs and was_ready and not involves_pause:
-        _refuse_lost_copies(change, consent)
+        _refuse_lost_copies(change, new.consent_after(live.consent.used if live else 0, Loss.LOST_DATA))
     if before is not None and involves_pause:
         _refuse_resize_around_pause(before, new, live)
-    if was_paused:
-        _refuse_discarding_aof(change, consent)
-    elif new.paused:
+    if new.paused and not was_paused:
         _refuse_enabling_aof(old, new)
 
 
@@ -250,24 +247,6 @@ def _refuse_enabling_aof(old: PreflightInputs, new: PreflightInputs) -> None:
             where="config.appendonly",
             cause="the servers would stop before they have written an AOF, and lose their data",
             remedy=_CHANGE_BEFORE_PAUSE_REMEDY,
-        )
-
-
-def _refuse_discarding_aof(change: Change, consent: Consent) -> None:
-    """Refuse to disable persistence while paused: the data is only in the AOFs, and the servers would start empty."""
-    is_ephemeral = not change.new.persistent and "persistent" not in change.new.unknown
-    discards = change.old.live_settings.get("appendonly") == "yes" and is_ephemeral
-    if not discards:
-        return
-    if consent.is_given:
-        change.engine.log_planned("accept DATA LOSS because `allowDataLoss` is set: every Pod resumes empty", warn=True)
-    else:
-        raise ChangeRefusedError(
-            "cannot disable both `appendonly` and `save` while the instance is paused",
-            where="config.appendonly",
-            cause="all data is in the AOFs, which the servers would not load when they resume",
-            remedy="Revert the change and resume the instance, and then apply it in a later `pulumi up`. To start "
-            f"empty, set {consent.line}.",
         )
 
 

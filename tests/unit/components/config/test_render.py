@@ -1,12 +1,13 @@
 """Tests of the rendered ConfigMap: defaults, version-specific settings and derived values."""
 
 import json
+from typing import Any
 
 import pytest
 
 from tests.support.specs import IN_MEMORY
 from valkey_components import ClusterArgs, ReplicaArgs
-from valkey_components.config.render import config_data, headroom_warning, persists_data, volume_warning
+from valkey_components.config.render import config_data, grace_period_s, headroom_warning, volume_warning
 from valkeyctl.dataplane.directives.catalog import DEFAULTS, START_ONLY
 
 MIGRATION_LIMIT = "slot-migration-max-failover-repl-bytes"
@@ -92,8 +93,36 @@ def test_appendonly_value_is_case_insensitive(args: type[ClusterArgs | ReplicaAr
     """`appendonly: No` must make servers save an RDB file before a pause, as `no` does."""
     paused = args.model_validate({"persistence": {"size": "1Gi"}, "paused": True, "config": {"appendonly": "No"}})
     assert 'shutdown-on-sigterm "save"' in config_data(paused)["live.conf"]
-    assert not persists_data(paused)
-    assert persists_data(args.model_validate({"persistence": {"size": "1Gi"}, "config": {"appendonly": "Yes"}}))
+
+
+@pytest.mark.parametrize("args", [ClusterArgs, ReplicaArgs])
+@pytest.mark.parametrize(
+    ("persistence", "config", "save"),
+    [
+        ({"size": "1Gi"}, {"appendonly": "No"}, DEFAULTS["9.1"]["save"]),
+        ({"size": "1Gi"}, {"appendonly": False, "save": "60 1"}, "60 1"),
+        ({"size": "1Gi"}, {"save": ""}, ""),
+        ({"size": "1Gi"}, {}, ""),
+        (False, {"appendonly": False}, ""),
+    ],
+)
+def test_volume_without_an_aof_has_save_points(args: Any, persistence: Any, config: Any, save: str) -> None:
+    spec = args.model_validate({"persistence": persistence, "config": config})
+    assert f'\nsave "{save}"\n'.replace('"', "") in config_data(spec)["live.conf"].replace('"', "")
+
+
+@pytest.mark.parametrize("save", ["", " ", []])
+def test_volume_without_an_aof_and_save_points_is_refused(save: Any) -> None:
+    with pytest.raises(ValueError, match="persistence: false"):
+        ReplicaArgs.model_validate({"persistence": {"size": "1Gi"}, "config": {"appendonly": "No", "save": save}})
+
+
+def test_large_server_without_an_aof_gets_time_for_its_last_snapshot() -> None:
+    def grace_s(limit: str, **config: Any) -> int:
+        spec = {"persistence": {"size": "1Ti"}, "resources": {"limits": {"memory": limit}}, "config": config}
+        return grace_period_s(ReplicaArgs.model_validate(spec))
+
+    assert grace_s("1Gi", appendonly=False) == grace_s("1Gi") == grace_s("32Gi") < grace_s("32Gi", appendonly=False)
 
 
 @pytest.mark.parametrize(
@@ -106,7 +135,7 @@ def test_appendonly_value_is_case_insensitive(args: type[ClusterArgs | ReplicaAr
         ("8Gi", {"maxmemory": "0"}, "24Gi"),
         (None, {"maxmemory": "1gb"}, "3Gi"),
         (None, {}, None),
-        ("8Gi", {"appendonly": "no"}, None),
+        ("8Gi", {"appendonly": "no"}, "10Gi"),
     ],
 )
 def test_volume_warning_names_a_size(limit: str | None, config: dict[str, str], needed: str | None) -> None:

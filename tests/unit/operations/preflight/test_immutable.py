@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from pulumi.runtime import rpc
@@ -169,22 +168,6 @@ def test_pause_is_detected_after_interrupted_update() -> None:
         refuse_unsafe(change(group_inputs(paused=True), other), live_status(paused=False, architecture="failover"))
     # The servers are running, so the change is allowed.
     refuse_unsafe(change(resumed, other), live_status(paused=False, architecture="failover"))
-
-
-@pytest.mark.parametrize("after", [False, True], ids=["resuming", "paused"])
-def test_disabling_aof_of_paused_instance_requires_consent(*, after: bool) -> None:
-    """With AOF and RDB both disabled, a server ignores its existing AOF and starts empty."""
-    aof, no_persistence = {"settings": {"appendonly": "yes"}}, {"settings": {"appendonly": "no"}, "persistent": False}
-    olds, news = cluster_inputs(paused=True, persistent=True, **aof), cluster_inputs(paused=after, **no_persistence)
-    with pytest.raises(ChangeRefusedError, match="all data is in the AOFs") as raised:
-        refuse_unsafe(change(olds, news), live_status(paused=True))
-    refuse_unsafe(
-        change(olds, {**news, "consent": printed_code(raised.value)}, engine := Mock()), live_status(paused=True)
-    )
-    assert "DATA LOSS" in engine.log_planned.call_args.args[0]
-    # An RDB file is always loaded, and running servers have all data in memory.
-    refuse_unsafe(change({**olds, **no_persistence, "persistent": True}, news), live_status(paused=True))
-    refuse_unsafe(change({**olds, "paused": False}, news), live_status(paused=False))
 
 
 def test_pause_comes_from_old_inputs_without_usable_status() -> None:
