@@ -244,7 +244,8 @@ class Auth(Model):
     )
     rotate: ShortString | None = Field(
         default=None,
-        description="Any string. A new value makes `pulumi up` replace all generated passwords without a restart: "
+        description="Any string. A value that the instance has never had makes `pulumi up` replace all "
+        "generated passwords without a restart: "
         "those of the system users, that of `default` unless `passwordSecret` is set, and those of the instance's "
         "own Sentinels. The previous passwords stay valid for two more minutes.",
         examples=["2026-11-30"],

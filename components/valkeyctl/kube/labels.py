@@ -93,6 +93,8 @@ ZONE_HINTS_ANNOTATION = "valkeyctl/zone-hints"
 LAST_PRIMARY_ANNOTATION = "valkeyctl/last-primary"
 #: On a system Secret: the last `auth.rotate` token that was applied.
 ROTATED_ANNOTATION = "valkeyctl/rotated"
+#: The earlier values of that annotation, in the format of `records/tokens.py`.
+USED_ROTATIONS_ANNOTATION = "valkeyctl/used-rotations"
 #: On a Pod: the `resourceVersion` of a changed Secret. Any update of a Pod makes the kubelet refresh its mounts.
 SECRET_VERSION_ANNOTATION = "valkeyctl/secret-version"  # noqa: S105 - an annotation name
 

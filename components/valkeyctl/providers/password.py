@@ -91,6 +91,17 @@ def _generate_missing(olds: Props, news: Props) -> bool:
 class SystemPasswordsProvider(PasswordProvider):
     """The provider of SystemPasswords. Pulumi pickles it by reference, so its import path must not change."""
 
+    def on_check(self, olds: Props, news: Props, request: Request) -> Props:
+        """Also warn if `rotate` returns to a token that has been used."""
+        token = news.get("rotate")
+        if olds and token and token != olds.get("rotate") and not is_unknown(news):
+            secret = _read_secret(news)
+            if secret is not None and not is_rotation_due(secret, token):
+                request.engine.warn(
+                    f"`rotate: {token}` has been used, so the passwords stay. A new value rotates them."
+                )
+        return super().on_check(olds, news, request)
+
     def is_outdated(self, secret: dict[str, Any] | None, props: Props, engine: Engine) -> bool:
         """Return whether the Secret lacks a password or a rotation is due, and log the planned change."""
         if super().is_outdated(secret, props, engine):

@@ -98,6 +98,10 @@ def test_new_passwords_are_valid_before_they_are_published_and_old_ones_expire(e
     rotation_of(env.fake).rotate("first")
     rotation_of(env.fake).rotate(None)
     assert current_passwords(env.fake) == new, "only a new token causes a rotation"
+    rotation_of(env.fake).rotate("second")
+    newest = current_passwords(env.fake)
+    rotation_of(env.fake).rotate("first")
+    assert new != newest == current_passwords(env.fake), "a revert to a used token must not lock the applications out"
 
 
 def test_rotation_waits_for_every_server_and_resumes_with_the_same_passwords(env: SyncEnv) -> None:

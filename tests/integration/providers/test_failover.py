@@ -156,6 +156,8 @@ def test_switchover_token_is_applied_once(env: GroupEnv, capsys: pytest.CaptureF
     del env.fake.objects[STATUS]["data"]["handedOver"]  # As any Pod of the instance can.
     assert env.update(switchover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
     assert env.update(switchover={"to": "2", "token": "tomorrow"})["primary"] == "sessions-s0-2"
+    for reverted in ("today", "before"):
+        assert env.update(switchover={"to": "any", "token": reverted})["primary"] == "sessions-s0-2"
 
 
 def test_steps_of_an_update_share_their_connections(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:

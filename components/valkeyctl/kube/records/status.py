@@ -159,6 +159,7 @@ class InstanceStatus:
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
         source: The position of the data in the stream of the source. Only `write_source` writes it.
         load_requirements: What a server needs to load the data. Only `write_load_requirements` writes it.
+        used_switchovers: The earlier values of `switchover_id` (`tokens.py`). Only `write_used_switchovers` writes it.
         consent: The codes of `allowDataLoss` that updates have had. Only `write_consent` writes it.
     """
 
@@ -195,6 +196,7 @@ class InstanceStatus:
     zones: Mapping[str, str] = field(default_factory=dict[str, str], compare=False)
     source: SourceRecord | None = field(default=None, compare=False)
     load_requirements: LoadRequirements | None = field(default=None, compare=False)
+    used_switchovers: str = field(default="", compare=False)
     consent: ConsentRecord = field(default=ConsentRecord(), compare=False)
 
     @property
@@ -366,6 +368,11 @@ def write_started_switchover(api: Api, namespace: str, instance: str, started: S
     api.merge(_path(namespace, instance), {"data": {"startedSwitchover": _json(started)}})
 
 
+def write_used_switchovers(api: Api, namespace: str, instance: str, tokens: str) -> None:
+    """Record the tokens of the finished switchovers. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"usedSwitchovers": tokens}})
+
+
 def write_lost_writes(api: Api, namespace: str, instance: str, loss: LostWrites) -> None:
     """Record that acknowledged writes were lost. Idempotent. Raises like `write_last_backup`."""
     api.merge(_path(namespace, instance), {"data": {"lostWrites": _json(loss)}})
@@ -526,6 +533,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         lost_writes=_load(data, "lostWrites", LostWrites),
         source=_load(data, "source", SourceRecord),
         load_requirements=_load(data, "loadRequirements", LoadRequirements),
+        used_switchovers=data.get("usedSwitchovers", ""),
         consent=_load(data, "consent", ConsentRecord) or ConsentRecord(),
         owner=owner_of(config_map),
         original=ORIGINAL_STATUS.items() <= data.items(),

@@ -295,6 +295,7 @@ class ProgressReporter:
                 formed=formed,
                 finished=finished,
                 switchover_id=last.switchover_id,
+                used_switchovers=last.used_switchovers,
                 empty=last.empty,
                 shards=last.shards,
                 desired=spec,

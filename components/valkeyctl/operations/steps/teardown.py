@@ -219,6 +219,7 @@ _RETAINED_STATUS_KEYS = (
     "formed",
     "empty",
     "handedOver",
+    "usedSwitchovers",
     "consent",
     "layout",
     "primaries",

@@ -33,7 +33,9 @@ from valkeyctl.kube.records.status import (
     recorded_primary,
     replication_spec,
     write_started_switchover,
+    write_used_switchovers,
 )
+from valkeyctl.kube.records.tokens import is_used, with_used
 from valkeyctl.kube.replication import (
     EndpointUpdater,
     ReplicationObservation,
@@ -258,7 +260,9 @@ def pending_switchover(desired: GroupInputs, status: InstanceStatus | None) -> S
     """Return the requested switchover, unless Pulumi's state or the status shows that it is already done."""
     request = desired.switchover
     done = (desired.previous_switchover, status and status.switchover_id)
-    return None if request is None or request.token in done else request
+    if request is None or request.token in done:
+        return None
+    return None if status and is_used(status.used_switchovers, request.token) else request
 
 
 def desired_primary(
@@ -618,8 +622,13 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
         self._loop.reconcile(self._plan_pass)
 
     def _record_switchover(self, request: SwitchoverSpec | None) -> None:
-        if request is not None:
-            self._reporter.write(replace(self._reporter.status, switchover_id=request.token))
+        if request is None:
+            return
+        ref = self.session.ref
+        status = self._reporter.status
+        if used := with_used(status.used_switchovers, status.switchover_id, self._desired.previous_switchover):
+            write_used_switchovers(self.session.api, ref.namespace, ref.instance, used)
+        self._reporter.write(replace(status, used_switchovers=used, switchover_id=request.token))
 
     def _await_writable_disk(self, view: ReplicationView, primary: Member, target: Member) -> None:
         """Wait until the target can write to its volume, which may still be growing. Raises BlockedError on timeout."""

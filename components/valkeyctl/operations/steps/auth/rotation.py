@@ -42,10 +42,11 @@ from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
 from valkeyctl.kube.api.portforward import dialer_for
-from valkeyctl.kube.labels import PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
+from valkeyctl.kube.labels import PASSWORD_KEY, ROTATED_ANNOTATION, USED_ROTATIONS_ANNOTATION, system_secret_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, is_ready
+from valkeyctl.kube.records.tokens import is_used, with_used
 from valkeyctl.kube.secrets import generate_password, operator_credentials, read_credentials
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.steps.auth.pods import list_hashes, refresh_mounts, servers_using
@@ -58,11 +59,14 @@ Problems = Mapping[str, str]
 
 
 def is_rotation_due(secret: Object | None, token: str | None) -> bool:
-    """Return whether the system Secret has not been rotated for `token` yet, or a rotation was interrupted."""
+    """Return whether the system Secret has never been rotated for `token`, or a rotation was interrupted."""
     if secret is None:
         return False
-    applied = (secret["metadata"].get("annotations") or {}).get(ROTATED_ANNOTATION)
-    return bool(token and token != applied) or _is_staged(secret)
+    return bool(token and not is_used(_used_tokens(secret), token)) or _is_staged(secret)
+
+
+def _used_tokens(secret: Object) -> str:
+    return with_used(annotation_of(secret, USED_ROTATIONS_ANNOTATION), annotation_of(secret, ROTATED_ANNOTATION))
 
 
 @dataclass(frozen=True)
@@ -154,7 +158,8 @@ class PasswordRotation:
             **dict.fromkeys(map(next_key, self._users)),
             EXPIRES_KEY: str(int(time.time() + grace_s)).encode(),
         }
-        return self._update(secret, data, {ROTATED_ANNOTATION: token} if token else {})
+        annotations = {ROTATED_ANNOTATION: token, USED_ROTATIONS_ANNOTATION: _used_tokens(secret)} if token else {}
+        return self._update(secret, data, annotations)
 
     def _update(
         self, secret: Object, data: Mapping[str, bytes | None], annotations: Mapping[str, str] | None = None
