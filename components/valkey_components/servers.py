@@ -59,7 +59,12 @@ from .config.render import (
 from .config.versions import image_warnings, version_label
 from .inputs import Inputs
 from .manifests import rbac, workloads
-from .manifests.jobs.backup import backup_cron_job_spec, restore_keys_cron_job_spec, verify_cron_job_spec
+from .manifests.jobs.backup import (
+    backup_cron_job_spec,
+    restore_keys_cron_job_spec,
+    retention_input,
+    verify_cron_job_spec,
+)
 from .manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input, location_of, restore_token
 from .manifests.metadata import Identity, selector, template_labels
 from .manifests.network import tls
@@ -273,6 +278,7 @@ class Servers[ArgsT: Args]:
             client_secret=field(lambda: {"secretName": self.password.name, "key": self.password.key}),
             has_bootstrap=args.bootstrap_job is not None,
             restore_token=field(lambda: restore_token(args)),
+            retention=field(lambda: args.backup and retention_input(args.backup)),
             spec_digest=self.inputs.digest(),
         )
         return {**update, **checks}

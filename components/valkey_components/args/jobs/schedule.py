@@ -62,6 +62,13 @@ def longest_interval_s(schedule: str) -> int:
     return max(later - earlier for earlier, later in pairwise([*times, times[0] + days_apart * _DAY_S]))
 
 
+def mean_interval_s(schedule: str) -> int:
+    """Return the mean time in seconds between two consecutive runs of a valid schedule."""
+    cron = _parse(schedule)
+    days = _days_with_runs(schedule, _dates(_CYCLE_START.date(), _CYCLE_DAYS))
+    return _CYCLE_DAYS * _DAY_S // max(len(days) * len(cron.hours) * len(cron.minutes), 1)
+
+
 @dataclass(frozen=True)
 class SkippedRun:
     """A run at a local `time` that does not exist, and an `alternative` schedule without that hour."""

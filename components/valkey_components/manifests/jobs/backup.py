@@ -35,8 +35,10 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.pods.variables import escape_dollars
 from valkeyctl.operations.inputs.buckets import bucket_access
 from valkeyctl.operations.inputs.props import NAMESPACE_REFERENCE, BucketAccess
+from valkeyctl.operations.inputs.retention import RetentionInputs
 
 from ...args.jobs.backup import Backup, Destination, JobSettings, Pvc
+from ...args.jobs.schedule import mean_interval_s
 from ...args.pod import PodCustomization, inherited_value
 from ...config.render import Settings, modules_input, settings_input
 from ..metadata import Identity
@@ -111,17 +113,15 @@ def job_labels(identity: Identity) -> dict[str, str]:
     return identity.labels() | job_selector(identity.instance) | {COMPONENT_LABEL: JOB_COMPONENT}
 
 
+def retention_input(backup: Backup) -> RetentionInputs:
+    """Return the `retention` input of `Preflight`."""
+    interval_s = mean_interval_s(backup.cron_schedule) if backup.cron_schedule else 0
+    return RetentionInputs(**dict(backup.retention), interval_s=interval_s)
+
+
 def backup_cron_job_spec(identity: Identity, spec: Settings, backup: Backup) -> Object:
     """Return the spec of the CronJob that takes backups."""
-    limits = {
-        "keep": backup.retention.count,
-        "keep-daily": backup.retention.daily,
-        "keep-weekly": backup.retention.weekly,
-        "keep-monthly": backup.retention.monthly,
-        "max-age-days": backup.retention.max_age_days,
-        "timeout": backup.timeout_s,
-    }
-    args = ["create", *(f"--{flag}={value}" for flag, value in limits.items() if value is not None)]
+    args = ["create", *RetentionInputs(**dict(backup.retention)).arguments, f"--timeout={backup.timeout_s}"]
     job_name = from_field(JOB_NAME_VARIABLE, f"metadata.labels['{JOB_NAME_LABEL}']")
     added = Part(env=[*_variables({SHRINK_VARIABLE: str(backup.max_shrink_percent)}), job_name])
     pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination, added=added)

@@ -9,6 +9,7 @@ from enum import Flag, auto
 from typing import Any, NamedTuple
 
 from valkeyctl.kube.pods.volumes import Claim
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.check import (
     checks,
     conflicts,
@@ -24,6 +25,7 @@ from valkeyctl.operations.check import (
     port_forward,
     prefetch,
     quota,
+    retention,
     sentinel_tls,
     temporary_replicas,
     tls,
@@ -98,6 +100,7 @@ SAFETY_CHECKS = (
     Check(checks.refuse_downgrade, CHECK, needs_servers=True),
     Check(loadable.refuse_unloadable_data, CHECK, needs_servers=True),  # `prepare_data` repeats it.
     Check(memory.check_lower_memory, CHECK, needs_servers=True),
+    Check(retention.refuse_shorter_retention, CHECK, needs_servers=True),
     Check(tls.check_own_certificate, CHECK | CREATE | UPDATE),
     Check(sentinel_tls.check_sentinel_tls, CHECK),
     Check(secret_switch.check, CHECK | CREATE | UPDATE, needs_servers=True),
@@ -134,7 +137,7 @@ def run(phase: Phase, change: Change, rows: Sequence[Check] = (*IDENTITY_CHECKS,
 def check(change: Change) -> CheckResults | None:
     """Run the checks, and return what they observe, or None after a partial check. Read-only."""
     change = replace(change, is_planning=True)
-    if change.new.unknown - {"provider_id", "job_templates"}:
+    if change.new.unknown - {"provider_id", "job_templates", "retention"}:
         run(PARTIAL_CHECK, change)
         return None
     run(CHECK, change, IDENTITY_CHECKS)
@@ -146,6 +149,7 @@ def check(change: Change) -> CheckResults | None:
         "larger_claims": storage.larger_claims(change),
         "mutations": mutations.find_mutations(change),
         "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),
+        "retention": encode(retention.remembered_retention(change)),
         "reverts": plan_reverts(change),
     }
     return CheckResults(

@@ -18,6 +18,7 @@ from valkeyctl.kube.records.desired_state import COMPUTED, DesiredState, SecretR
 from valkeyctl.kube.records.serialization import JSON_KEY
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.inputs.props import SharedInputs
+from valkeyctl.operations.inputs.retention import RetentionInputs
 
 
 class PodTemplate(NamedTuple):
@@ -105,6 +106,7 @@ class CheckInputs(SharedInputs, DesiredState):
         dry_run_placement: The scheduling fields of those temporary Pods. A change causes no dry run.
         client_secret: The applications' password.
         restore_token: `bootstrap.inPlace.token`, or "".
+        retention: The retention of backups. Without `backup`, `check` keeps the previous one.
         sentinel_start: None unless a temporary server must test the image of the instance's own Sentinels.
         sentinel_storage: The volumes of the instance's own Sentinels, or None if it has no Sentinels of its own.
         credentials_until_downtime: The credentials that the running servers accept, if the update has a downtime.
@@ -130,6 +132,7 @@ class CheckInputs(SharedInputs, DesiredState):
     tls: TlsInputs | None = None
     has_bootstrap: bool = False
     restore_token: str = ""
+    retention: RetentionInputs | None = None
     sentinel_storage: Storage | None = None
     sentinel_start: SentinelStart | None = None
     allow_downtime: bool = False
