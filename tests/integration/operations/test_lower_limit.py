@@ -9,6 +9,7 @@ import pytest
 
 from tests.dataplane.memory_fill import fill
 from tests.integration.operations.rollout_env import RolloutEnv, rollout_envs
+from tests.support.consent import printed_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, with_memory_limit
 from tests.unit.operations.changes import change
@@ -73,7 +74,7 @@ def test_data_that_cannot_shrink_is_refused_and_keeps_its_pods(env: RolloutEnv) 
     assert env.fleet.execute(Member(0, 0), "DBSIZE") == 3000
 
 
-def test_preview_warns_that_a_lower_maxmemory_evicts_keys(env: RolloutEnv) -> None:
+def test_lower_maxmemory_evicts_a_cache_with_a_warning_and_a_store_with_consent(env: RolloutEnv) -> None:
     templates = json.dumps([("sessions-s0", "", with_memory_limit({}, spec=64 * MIB, actual="64Mi"))])
     former, default = MemoryBudget.crowded(64 * MIB).maxmemory, MemoryBudget(64 * MIB).maxmemory
 
@@ -81,13 +82,20 @@ def test_preview_warns_that_a_lower_maxmemory_evicts_keys(env: RolloutEnv) -> No
         settings = {"maxmemory": str(maxmemory), "maxmemory-policy": "allkeys-lru"}
         return {**env.inputs(), "pod_templates": templates, "settings": settings}
 
-    def preview(maxmemory: int) -> str:
-        update = change(inputs(former), inputs(maxmemory), engine := Mock())
+    def preview(maxmemory: int, consent: str = "") -> str:
+        update = change(inputs(former), {**inputs(maxmemory), "consent": consent}, engine := Mock())
         check_lower_memory(update)
         return str(engine.log_planned.call_args or "")
 
     assert preview(former) == ""
-    assert "will evict" in preview(default)
+    with pytest.raises(ChangeRefusedError, match="will evict") as raised:
+        preview(default)  # The servers still have `noeviction`.
+    assert "accept DATA LOSS" in preview(default, printed_code(raised.value))
+    with pytest.raises(ChangeRefusedError):
+        preview(default - MIB, printed_code(raised.value))
+    for member in env.fleet.servers:
+        env.fleet.execute(member, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    assert "lower `maxmemory`: `allkeys-lru` will evict" in preview(default)
 
 
 def test_limit_that_admission_lowered_in_the_template_is_prepared_only_once(env: RolloutEnv, fake: FakeApi) -> None:

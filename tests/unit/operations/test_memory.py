@@ -12,7 +12,7 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, fit_to_limit
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.check.memory import MemorySpec, evaluate
+from valkeyctl.operations.check.memory import Measurement, MemorySpec, describe_unwanted_eviction, evaluate
 from valkeyctl.operations.observe.limits import PodLimits, limits_of, settings_by_shard
 from valkeyctl.operations.steps.memory.stall import WriteLoad, describe_stall
 
@@ -58,6 +58,36 @@ def test_first_limit_is_checked_too() -> None:
 def test_eviction_is_previewed_with_its_size(policy: str, expiring: int) -> None:
     line = preview(replace(LOWER, policy=policy), replace(SERVER, expiring=expiring))
     assert f"`{policy}` will evict about 73 MB" in line
+
+
+HIGHER = MemorySpec(256 * MIB, SERVER.limit)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "memory", "used", "fact"),
+    [
+        ("volatile-lru", "volatile-lru", LOWER, 140 * MB, "will evict about 73 MB"),
+        ("noeviction", "allkeys-lru", LOWER, 140 * MB, "will evict about 73 MB"),
+        ("volatile-lru", "allkeys-lru", HIGHER, SERVER.limit, "is full"),
+        ("volatile-lru", "volatile-lru", LOWER, None, "may evict"),
+        ("allkeys-lfu", "allkeys-lru", LOWER, 140 * MB, ""),
+        ("allkeys-lru", "allkeys-lru", LOWER, None, ""),
+        ("noeviction", "noeviction", LOWER, None, ""),
+        ("volatile-lru", "volatile-lru", LOWER, 10 * MB, ""),
+        ("volatile-lru", "volatile-ttl", HIGHER, SERVER.limit, ""),
+        ("noeviction", "allkeys-lru", HIGHER, 10 * MB, ""),
+        ("noeviction", "allkeys-lru", HIGHER, None, ""),
+    ],
+)
+def test_only_a_cache_evicts_without_consent(
+    before: str, after: str, memory: MemorySpec, used: int | None, fact: str
+) -> None:
+    """`used` is None if the shard does not respond."""
+    measured = Measurement(problem="no server of s0 responds")
+    if used is not None:
+        measured = Measurement(1, {MEMBER: replace(SERVER, policy=before, used=used, expiring=900)})
+    eviction = describe_unwanted_eviction(replace(HIGHER, policy=before), replace(memory, policy=after), measured)
+    assert fact in eviction if fact else not eviction
 
 
 def test_data_that_fits_needs_no_line() -> None:

@@ -1,4 +1,4 @@
-"""The preflight check of a lower memory limit or `maxmemory` against the data that the servers hold."""
+"""The preflight check of less memory, or of a policy that evicts more, against the data that the servers hold."""
 
 import math
 from collections.abc import Mapping
@@ -8,6 +8,7 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
     OverfullShard,
     capacity_warning,
     describe_overfull,
+    stays_cache,
 )
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.directives.eviction import DEFAULT_POLICY, MAXMEMORY_POLICY
@@ -17,11 +18,16 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.observe.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.observe.live_instance import find_instance
 from valkeyctl.operations.observe.servers import read_servers
 
 _NOT_CHECKED = "lower the memory without checking that the data fits: "
+#: The prefixes of the policies that evict, in the order of how many keys they may choose from.
+_EVICTION_SCOPES = {"volatile": 1, "allkeys": 2}
+#: The part of `maxmemory` from which a server counts as full. Its buffers count against that limit too.
+_FULL_RATIO = 0.95
 
 
 @dataclass(frozen=True)
@@ -54,22 +60,72 @@ class Measurement:
 
 
 def check_lower_memory(change: Change) -> None:
-    """Check the data against a lower limit or `maxmemory`. Read-only.
+    """Check the data against a lower limit or `maxmemory`, or a policy that evicts more. Read-only.
 
-    Warns if keys will be evicted or the data cannot be measured. Raises ChangeRefusedError if the data does not fit.
+    Warns if keys will be evicted or the data cannot be measured. Raises ChangeRefusedError if the data does not fit, or
+    if an instance that is no cache may evict keys without consent.
     """
     if change.is_new and not change.running:
         return
     old = _memory_spec(change.old)
     new = _memory_spec(change.as_pause)
-    if not is_lower(new.limit, old.limit) and not is_lower(new.maxmemory, old.maxmemory):
+    lowers_memory = is_lower(new.limit, old.limit) or is_lower(new.maxmemory, old.maxmemory)
+    if not lowers_memory and not _evicts_more(old.policy, new.policy):
         return
     measured = _measure(change)
     adds_shards = change.new.shards > measured.shards
-    if line := evaluate(new, measured.servers, measured.limits, adds_shards=adds_shards):
+    line = evaluate(new, measured.servers, measured.limits, adds_shards=adds_shards)
+    if eviction := describe_unwanted_eviction(old, new, measured):
+        _require_consent(change, eviction)
+    elif line:
         change.engine.log_planned(line, warn=True)
-    elif measured.problem and not change.is_new:
+    elif lowers_memory and measured.problem and not change.is_new:
         change.engine.log_planned(_NOT_CHECKED + measured.problem, warn=True)
+
+
+def _require_consent(change: Change, eviction: str) -> None:
+    consent = change.consent_to(Loss.EVICTION, change.new.eviction_subject)
+    if not consent.is_given:
+        raise ChangeRefusedError(
+            "cannot evict keys without consent, because the instance has not been a cache (`allkeys-*`)",
+            cause=eviction,
+            remedy=f"Keep the previous memory and `maxmemory-policy`. To evict the keys, set {consent.line}.",
+        )
+    change.engine.log_planned(f"accept DATA LOSS because `allowDataLoss` is set: {eviction}", warn=True)
+
+
+def _evicts_more(policy_before: str, policy_after: str) -> bool:
+    """Return whether `policy_after` can evict keys that `policy_before` keeps."""
+    before, after = (_EVICTION_SCOPES.get(policy.partition("-")[0], 0) for policy in (policy_before, policy_after))
+    return after > before
+
+
+def describe_unwanted_eviction(old: MemorySpec, new: MemorySpec, measured: Measurement) -> str:
+    """Return why the change would evict keys of an instance that is no cache, or "". Pure."""
+    if not new.maxmemory or new.policy == DEFAULT_POLICY:
+        return ""
+    evicting = [shard for shard in _overfull(new, measured.servers) if shard.needs_consent]
+    if evicting:
+        return capacity_warning(evicting)
+    for member, memory in sorted(measured.servers.items()):
+        is_full = memory.used >= _FULL_RATIO * new.maxmemory
+        if is_full and _evicts_more(memory.policy, new.policy) and memory.can_evict(new.policy):
+            return f"shard {member.shard} is full, and `{new.policy}` would evict keys that `{memory.policy}` keeps"
+    if measured.problem and is_lower(new.maxmemory, old.maxmemory) and not stays_cache(old.policy, new.policy):
+        return f"`{new.policy}` may evict keys under the lower `maxmemory`, and {measured.problem}"
+    return ""
+
+
+def _overfull(spec: MemorySpec, servers: Mapping[Member, Memory]) -> list[OverfullShard]:
+    """Return the shards that exceed a `maxmemory` which is lower than their current one."""
+    policy = DEFAULT_POLICY if spec.eviction_blocker else spec.policy
+    return [
+        OverfullShard.of(
+            member.shard, memory.used, memory.expiring_data, spec.maxmemory, policy, previous_policy=memory.policy
+        )
+        for member, memory in sorted(servers.items())
+        if spec.maxmemory and is_lower(spec.maxmemory, memory.limit) and memory.used > spec.maxmemory
+    ]
 
 
 def _measure(change: Change) -> Measurement:
@@ -116,11 +172,7 @@ def evaluate(
     """
     policy = DEFAULT_POLICY if spec.eviction_blocker else spec.policy
     hint = " Or add the shards first, and lower the memory in a later update." if adds_shards else ""
-    overfull = [
-        OverfullShard.of(member.shard, memory.used, memory.expiring_data, spec.maxmemory, policy)
-        for member, memory in sorted(servers.items())
-        if spec.maxmemory and is_lower(spec.maxmemory, memory.limit) and memory.used > spec.maxmemory
-    ]
+    overfull = _overfull(spec, servers)
     if stuck := [shard for shard in overfull if shard.unevictable > shard.limit]:
         reason = "too few keys have a TTL for `{}`" if policy.startswith("volatile-") else "`{}` would reject writes"
         raise ChangeRefusedError(

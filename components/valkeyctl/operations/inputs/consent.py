@@ -61,6 +61,11 @@ class Consent:
     is_given: bool
     line: str
 
+    @property
+    def missing_line(self) -> str:
+        """`line`, or "" if the spec has it."""
+        return "" if self.is_given else self.line
+
 
 def parse_codes(value: str) -> list[Code]:
     """Return the codes in a value of `allowDataLoss`."""

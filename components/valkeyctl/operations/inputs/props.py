@@ -276,6 +276,12 @@ class SharedInputs(CommonState, InstanceRef):
         return find_consent(loss, (self.owner, self.namespace, self.instance, subject), self.consent, used_serial)
 
     @property
+    def eviction_subject(self) -> str:
+        """The inputs that decide how many keys an update evicts, as the subject of the consent to that."""
+        settings = self.live_settings
+        return f"{self.shards} {settings.get('maxmemory')} {settings.get('maxmemory-policy')}"
+
+    @property
     def storage(self) -> Storage:
         """`volumes`, or no volumes if the property is missing."""
         return self.volumes or NO_STORAGE

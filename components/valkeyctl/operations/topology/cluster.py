@@ -13,10 +13,12 @@ from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.slots.capacity import (
+    MAXMEMORY_POLICY,
     CapacityCheck,
     ShardSettings,
     capacity_blocked,
     capacity_warning,
+    eviction_blocked,
     overfull_shards,
 )
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout, union
@@ -300,9 +302,13 @@ def _estimate_migration(
     # The desired settings are applied before slots migrate, so check the capacity with them.
     over_capacity = overfull_shards(state, keys, _shard_settings(session)) if size else ()
     problem = capacity_warning(over_capacity)
-    if (blocked := capacity_blocked(over_capacity)) is not None:
+    if blocked := capacity_blocked(over_capacity) or eviction_blocked(over_capacity, _eviction_line(session.desired)):
         problem = f"`pulumi up` will not migrate any slots: {blocked.reason}. {blocked.remedy}"
     return MigrationEstimate(size, migrated, problem)
+
+
+def _eviction_line(desired: ClusterInputs) -> str:
+    return desired.consent_to(Loss.EVICTION, desired.eviction_subject).missing_line
 
 
 def _shard_settings(session: ClusterSession) -> ShardSettings:
@@ -334,7 +340,13 @@ class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
         self._topology = topology
         self._spec = replace(session.spec, primaries={})  # The primaries are placed last.
         self._rollout = ClusterRollout(session, topology.rollout_options(context.previous), self._pods, self)
-        self._capacity = CapacityCheck(session.dialer, {}, context.engine)
+        self._capacity = CapacityCheck(
+            session.dialer,
+            {},
+            context.engine,
+            consent_line=_eviction_line(self._desired),
+            allows_full_shards=not self._desired.layout_changed,
+        )
         self._pods_lack_capacity = False
         self._last_view: ClusterView | None = None
         self._final_view: ClusterView | None = None
@@ -425,8 +437,9 @@ class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
 
         planned = decide(spec, marked)
 
-        # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
-        return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned
+        # A return to the last Ready layout may fill the shards, so it is checked only if a store could lose keys.
+        may_evict = self._desired.live_settings.get(MAXMEMORY_POLICY, "").startswith("volatile-")
+        return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed or may_evict else planned
 
     def _place_primaries(self, view: ClusterView) -> ClusterView:
         """Switch primaries over to their final members, based on where the Pods run after the rollout.

@@ -12,6 +12,7 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
     OverfullShard,
     capacity_blocked,
     capacity_warning,
+    eviction_blocked,
     fits_without_counting,
     overfull_shards,
 )
@@ -125,6 +126,23 @@ def test_eviction_policy_decides_between_blocking_and_warning(
     assert (capacity_blocked(full) is not None) is rejects_writes
     if not rejects_writes:
         assert capacity_warning(full).startswith(f"`{policy}` will evict about 20 MB of keys: shard 0")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "needs_consent"),
+    [
+        ("volatile-lru", "volatile-lru", True),
+        ("noeviction", "allkeys-lru", True),
+        ("allkeys-lru", "allkeys-lru", False),
+    ],
+)
+def test_scale_in_that_evicts_keys_of_a_store_needs_consent(before: str, after: str, *, needs_consent: bool) -> None:
+    settings = {"maxmemory-policy": after}
+    full = overfull(THREE, view_with_usage(0.8, before, expiring=0.5), settings=settings)
+    assert ("set THE LINE" in repr(eviction_blocked(full, "THE LINE"))) is needs_consent
+    assert eviction_blocked(full, "") is None
+    roomy = overfull(THREE, view_with_usage(0.5, before, expiring=0.5), settings=settings)
+    assert eviction_blocked(roomy, "THE LINE") is None
 
 
 def test_eviction_policy_in_spec_is_used() -> None:

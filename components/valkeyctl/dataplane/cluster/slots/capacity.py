@@ -1,7 +1,7 @@
 """Whether migrated slots fit into the memory of their target shards.
 
 If they do not, the result depends on `maxmemory-policy`: `noeviction` rejects writes, `volatile-*` rejects them once no
-key with a TTL is left, and `allkeys-*` evicts keys, as intended for a cache.
+key with a TTL is left, and `allkeys-*` evicts keys, as intended for a cache. Any other eviction needs consent.
 
 Sizes are estimates: the key count of a slot times the average key size of its server. A small excess over `maxmemory`
 therefore causes only a warning.
@@ -48,6 +48,7 @@ class OverfullShard:
         needed: The estimated memory usage after the change.
         limit: `maxmemory`.
         unevictable: The part of `needed` that `policy` cannot evict.
+        is_cache: See `stays_cache`.
     """
 
     shard: int
@@ -55,9 +56,12 @@ class OverfullShard:
     limit: int
     unevictable: float
     policy: str
+    is_cache: bool = False
 
     @classmethod
-    def of(cls, shard: int, needed: float, expiring: float, limit: int, policy: str) -> OverfullShard:
+    def of(
+        cls, shard: int, needed: float, expiring: float, limit: int, policy: str, *, previous_policy: str = ""
+    ) -> OverfullShard:
         """Create the record of a shard in which keys with a TTL take `expiring` of the `needed` bytes."""
         if policy.startswith("allkeys-"):
             evictable = needed
@@ -65,12 +69,22 @@ class OverfullShard:
             evictable = expiring
         else:
             evictable = 0.0
-        return cls(shard, needed, limit, needed - evictable, policy)
+        return cls(shard, needed, limit, needed - evictable, policy, stays_cache(previous_policy, policy))
 
     @property
     def rejects_writes(self) -> bool:
         """Return whether the shard would certainly reject writes."""
         return self.unevictable > OVERFULL_RATIO * self.limit
+
+    @property
+    def needs_consent(self) -> bool:
+        """Return whether the shard would evict keys, although the instance is no cache."""
+        return self.unevictable < self.needed and not self.is_cache
+
+
+def stays_cache(policy_before: str, policy_after: str) -> bool:
+    """Return whether both policies declare the instance a cache. A revert may bring `allkeys-*` back to a store."""
+    return policy_before.startswith("allkeys-") and policy_after.startswith("allkeys-")
 
 
 def overfull_shards(state: ClusterState, keys: Mapping[int, int], settings: ShardSettings) -> tuple[OverfullShard, ...]:
@@ -112,7 +126,9 @@ def _over_limit(
         needs = memory.used + incoming[shard]
         if incoming[shard] <= 0 or not 0 < limit < needs:
             continue
-        result.append(OverfullShard.of(shard, needs, memory.expiring_data + incoming_expiring[shard], limit, policy))
+        expiring = memory.expiring_data + incoming_expiring[shard]
+        # A shard that is yet to be added has no policy of its own.
+        result.append(OverfullShard.of(shard, needs, expiring, limit, policy, previous_policy=memory.policy or policy))
     return tuple(result)
 
 
@@ -154,6 +170,18 @@ def capacity_blocked(shards: Sequence[OverfullShard]) -> Blocked | None:
     )
 
 
+def eviction_blocked(shards: Sequence[OverfullShard], consent_line: str) -> Blocked | None:
+    """Return `Blocked` if the migration would evict keys without consent. `consent_line` is "" if it has consent."""
+    evicting = [entry for entry in shards if entry.needs_consent]
+    if not evicting or not consent_line:
+        return None
+    return Blocked(
+        f"the slots fit into their target shards only after an eviction: {capacity_warning(evicting)}",
+        f"Increase `resources.limits.memory` or `config.maxmemory`, or keep the previous shards and slots. To evict "
+        f"those keys, set {consent_line}.",
+    )
+
+
 def capacity_warning(shards: Sequence[OverfullShard]) -> str:
     """Return a warning about the effect of migrating despite the crowded shards, or "" if there are none."""
     if not shards:
@@ -191,12 +219,16 @@ class CapacityCheck:
         settings: The desired settings that are applied to running servers.
         operation: Receives a warning if keys will be evicted or shards will be full.
         keys: The key count of each slot to migrate, or None until it has been queried.
+        consent_line: The line of the spec that an eviction needs, or "" if the spec has it.
+        allows_full_shards: Whether only an eviction blocks the migration, and rejected writes do not.
     """
 
     dialer: Dialer
     settings: ShardSettings
     operation: Operation
     keys: Mapping[int, int] | None = None
+    consent_line: str = ""
+    allows_full_shards: bool = False
     _until: float | None = None
     _passed: bool = False
 
@@ -210,7 +242,7 @@ class CapacityCheck:
         if fits_without_counting(state, self.settings) and fits_without_counting(state, {}):
             return False
         keys = self._count_keys(state, view)
-        blocked = capacity_blocked(overfull_shards(state, keys, self.settings))
+        blocked = self._blocked(overfull_shards(state, keys, self.settings))
         if blocked is not None:
             raise errors.BlockedError(blocked.reason, remedy=blocked.remedy, view=view)
         return bool(overfull_shards(state, keys, {}))
@@ -236,13 +268,17 @@ class CapacityCheck:
         may_wait = now < self._until
         if pending is not None and may_wait and (crowded_shards or overfull_shards(state, keys, self.settings)):
             return _without_moves(next_plan, pending)
-        blocked = capacity_blocked(crowded_shards)
+        blocked = self._blocked(crowded_shards)
         if blocked is not None:
             return _without_moves(next_plan, blocked)
         if crowded_shards:
             self.operation.warn(capacity_warning(crowded_shards))
         self._passed = True
         return next_plan
+
+    def _blocked(self, shards: Sequence[OverfullShard]) -> Blocked | None:
+        full = None if self.allows_full_shards else capacity_blocked(shards)
+        return full or eviction_blocked(shards, self.consent_line)
 
     def _count_keys(self, state: ClusterState, view: ClusterView) -> Mapping[int, int]:
         """Return the key count of each slot to migrate. The servers are queried only once."""

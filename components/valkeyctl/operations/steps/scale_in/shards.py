@@ -22,6 +22,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, shard_of
 from valkeyctl.kube.records.desired_state import ClusterSection, layout_of
 from valkeyctl.kube.records.status import InstanceStatus, read_status
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import WRITE_RETRY_S, InstanceRef, SharedInputs
 from valkeyctl.operations.inputs.session import dialer_of, kube_client
@@ -32,8 +33,8 @@ from valkeyctl.operations.observe.live_instance import find_instance
 def require_shard_capacity(desired: SharedInputs, section: ClusterSection, engine: Engine) -> None:
     """Raise BlockedError if the slots of the shards being removed do not fit into the remaining shards. Read-only.
 
-    A return to the shard count of the last successful update is always allowed, so that an unfinished update can be
-    reverted. Also raises SecretMissingError or another KubeError.
+    That includes an eviction without consent. A return to the shard count of the last successful update passes, so
+    that an unfinished update can be reverted. Also raises SecretMissingError or another KubeError.
     """
     if desired.paused:
         return
@@ -57,8 +58,9 @@ def require_shard_capacity(desired: SharedInputs, section: ClusterSection, engin
         leaving=leaving,
     )
     settings = settings_by_shard(cluster.discovery, desired.live_settings, desired.shards, desired.workload_revision)
+    consent = desired.consent_after(status.consent.used, Loss.EVICTION, desired.eviction_subject)
     try:
-        CapacityCheck(cluster.dialer, settings, engine).needs_more_memory(
+        CapacityCheck(cluster.dialer, settings, engine, consent_line=consent.missing_line).needs_more_memory(
             spec, observe(spec, cluster.discovery(), cluster.dialer)
         )
     except BlockedError as error:
