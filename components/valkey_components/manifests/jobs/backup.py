@@ -5,7 +5,7 @@ The Pods meet the `restricted` Pod Security Standard, with read-only root file s
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any, cast
 
@@ -35,7 +35,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.pods.variables import escape_dollars
 from valkeyctl.operations.inputs.buckets import bucket_access
 from valkeyctl.operations.inputs.props import NAMESPACE_REFERENCE, BucketAccess
-from valkeyctl.operations.inputs.retention import RetentionInputs
+from valkeyctl.operations.inputs.retention import FLAGS, RetentionInputs
 
 from ...args.jobs.backup import Backup, Destination, JobSettings, Pvc
 from ...args.jobs.schedule import mean_interval_s
@@ -116,12 +116,16 @@ def job_labels(identity: Identity) -> dict[str, str]:
 def retention_input(backup: Backup) -> RetentionInputs:
     """Return the `retention` input of `Preflight`."""
     interval_s = mean_interval_s(backup.cron_schedule) if backup.cron_schedule else 0
-    return RetentionInputs(**dict(backup.retention), interval_s=interval_s)
+    return replace(_retention_rules(backup), interval_s=interval_s)
+
+
+def _retention_rules(backup: Backup) -> RetentionInputs:
+    return RetentionInputs(**{key: getattr(backup.retention, key) for key in FLAGS})
 
 
 def backup_cron_job_spec(identity: Identity, spec: Settings, backup: Backup) -> Object:
     """Return the spec of the CronJob that takes backups."""
-    args = ["create", *RetentionInputs(**dict(backup.retention)).arguments, f"--timeout={backup.timeout_s}"]
+    args = ["create", *_retention_rules(backup).arguments, f"--timeout={backup.timeout_s}"]
     job_name = from_field(JOB_NAME_VARIABLE, f"metadata.labels['{JOB_NAME_LABEL}']")
     added = Part(env=[*_variables({SHRINK_VARIABLE: str(backup.max_shrink_percent)}), job_name])
     pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination, added=added)
