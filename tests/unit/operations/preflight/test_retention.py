@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.budget import examples
 from tests.support.consent import printed_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.changes import change
@@ -77,7 +78,7 @@ def test_only_a_retention_that_keeps_less_is_a_loss(before: RetentionInputs, aft
 RULES = st.fixed_dictionaries({}, optional=dict.fromkeys(FLAGS, st.sampled_from([1, 2, 4, 14, 70])))
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(quick=60, full=5000), deadline=None)
 @given(RULES, RULES, st.lists(st.integers(1, 400), min_size=1, max_size=40))
 def test_accepted_change_expires_no_further_backup(before: Any, after: Any, gaps_h: list[int]) -> None:
     if any(describe_losses(RetentionInputs(**before), RetentionInputs(**after))):
