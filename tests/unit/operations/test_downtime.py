@@ -108,7 +108,7 @@ def test_certificate_that_is_not_issued_yet_previews_the_downtime(
 @pytest.mark.parametrize(
     ("change", "fact"),
     [
-        ({"persistent": False}, "keep `appendonly` or `save`"),
+        ({"persistent": False}, "persistence"),
         ({"storage": {"size": "2Gi", "bytes": 2 << 30}}, "`persistence` in a separate"),
         ({"version": "9.1.2"}, "`version` in a separate"),
         ({"shards": 2}, "`shards` from 1 to 2"),
