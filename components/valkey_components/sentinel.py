@@ -206,6 +206,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             replicas=args.replicas,
             timeout_s=TIMEOUT_S,
             pod_templates=field(lambda: (PodTemplate(name, self._pods.key, self._template()),)),
+            open_ingress=field(lambda: args.networking.policy.open_keys),
             start=field(lambda: None if is_supported_release(args.server_image) else StartInputs(args.server_image)),
             dry_run_placement=field(lambda: dry_run_placement(args.scheduling, self._template())),
             volumes=field(lambda: workloads.volumes_of(args.persistence)),

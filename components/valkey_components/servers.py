@@ -263,6 +263,7 @@ class Servers[ArgsT: Args]:
             rotate=field(lambda: args.auth.rotate),
             volumes=field(lambda: workloads.volumes_of(args.persistence)),
             backup_location=field(lambda: args.backup and location_of(args.backup.destination, self.instance)),
+            relies_on_policy=field(lambda: (args.cluster_mode and args.networking.relies_on_policy) or None),
             bootstrap=field(lambda: bootstrap_input(self.instance, args)),
         )
         checks = args_of(CheckInputs)(
@@ -270,6 +271,7 @@ class Servers[ArgsT: Args]:
             job_templates=field(
                 lambda: tuple(PodTemplate(name, "", spec()) for name, spec in self.cron_jobs().items())
             ),
+            open_ingress=field(lambda: args.networking.policy.open_keys),
             start=field(lambda: start_input(args)),
             agent_image=field(lambda: args.agent.image if needs_dry_run(args.agent.image) else None),
             dry_run_placement=field(self._dry_run_placement),

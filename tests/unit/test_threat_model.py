@@ -21,6 +21,10 @@ TESTS: dict[str, dict[str, list[str]]] = {
         "Reach the cluster bus or the peer API": [
             f"{ATTACKERS}::test_foreign_pod_with_a_members_labels_reaches_no_internal_port",
             f"{DEFAULT_CLUSTER}::test_bus_and_agent_ports_are_open_only_to_members",
+            "unit/operations/test_enforcement.py::test_plugin_that_does_not_enforce_stops_the_update",
+        ],
+        "Pass a default deny that preceded the last `pulumi up`, unless the spec admits it": [
+            "e2e/security/test_namespace_policies.py::test_default_deny_is_not_widened",
         ],
         "Get an agent OOM-killed through its metrics ports": ["e2e/security/test_floods.py::test_metrics_ports"],
     },

@@ -137,18 +137,19 @@ class NetworkPolicy(Model):
     enabled: Plain[bool] = Field(
         default=True,
         description="Whether to create NetworkPolicies. Without them, protect the cluster bus yourself: it has no "
-        "password.",
+        "password. With them, a new cluster without TLS is refused if the network plugin does not enforce them.",
     )
     clients: Sequence[NetworkPolicyPeer] | None = Field(
         default=None,
         description="NetworkPolicy peers that may connect to ports 6379 and 26379. If omitted, any source may. An "
-        "empty list allows none. Members and Sentinels can always connect to each other.",
+        "empty list allows none. Members and Sentinels can always connect to each other. Required if another "
+        "NetworkPolicy restricts those ports.",
         examples=[[{"podSelector": {"matchLabels": {"app": "web"}}}]],
     )
     scrapers: Sequence[NetworkPolicyPeer] | None = Field(
         default=None,
         description="NetworkPolicy peers that may connect to the metrics ports, 9121 and 9380. If omitted, any source "
-        "may. An empty list allows none.",
+        "may. An empty list allows none. Required if another NetworkPolicy restricts those ports.",
         examples=[[{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]],
     )
     egress: Plain[bool] = Field(
@@ -169,6 +170,12 @@ class NetworkPolicy(Model):
             yield from (Problem((key,), value, reason) for key, value in rules.items() if value is not None)
         if self.api_server is not None and not self.egress:
             yield Problem(("apiServer",), self.api_server, "requires egress: true")
+
+    @property
+    def open_keys(self) -> tuple[str, ...]:
+        """The omitted ones of `clients` and `scrapers`, whose ports the policies open to every source."""
+        peers = {"clients": self.clients, "scrapers": self.scrapers}
+        return tuple(key for key, value in peers.items() if value is None and self.enabled)
 
 
 #: Leaves room for the longest Pod name, Service name and namespace within the 253 characters of a DNS name.
@@ -216,3 +223,8 @@ class Networking(Model):
                 "Kubernetes node or a load balancer; add an ipBlock with those addresses"
             )
             yield Problem(("policy", "clients"), clients, reason)
+
+    @property
+    def relies_on_policy(self) -> bool:
+        """Whether the NetworkPolicy is the only protection of a cluster bus, which with TLS requires a certificate."""
+        return self.policy.enabled and self.tls is None

@@ -31,12 +31,19 @@ from valkeyctl.providers.resources.steps import BackupDestination, IssuedCertifi
 from ..args.jobs.backup import JobSettings, Pvc
 from ..args.jobs.bootstrap import SourceServer
 from ..args.networking import Tls
+from ..args.search import uses_coordinator
 from ..args.validation import Problem
 from ..manifests import admission, rbac
 from ..manifests.jobs.backup import job_labels
 from ..manifests.jobs.bootstrap import source_config
 from ..manifests.metadata import NO_WAIT, selector
-from ..manifests.network.policy import job_policy_spec, server_policy_spec, source_policy_spec
+from ..manifests.network.policy import (
+    Rule,
+    all_but_closed_port,
+    job_policy_spec,
+    server_policy_spec,
+    source_policy_spec,
+)
 from ..manifests.network.services import headless_spec, member_service_spec, role_service_spec, service_spec
 from ..manifests.network.tls import certificate_spec
 from ..manifests.pod.code import job_code
@@ -74,9 +81,21 @@ def create_network_policy(children: Children, servers: Servers[Args]) -> list[pu
     jobs = bool(servers.jobs)
     if not args.networking.policy.enabled:
         return []
+
+    def member_ports() -> Sequence[Rule]:
+        if not (args.cluster_mode and args.networking.relies_on_policy):
+            return ()
+        search = uses_coordinator(args.modules, args.config)
+        return all_but_closed_port(servers.instance, servers.identity.namespace, search=search)
+
     spec = servers.derive(
         lambda: server_policy_spec(
-            servers.instance, args.networking, cluster=args.cluster_mode, exporter=args.exporter.enabled, jobs=jobs
+            servers.instance,
+            args.networking,
+            cluster=args.cluster_mode,
+            exporter=args.exporter.enabled,
+            jobs=jobs,
+            member_ports=member_ports(),
         )
     )
     return [children.network_policy(servers.instance, spec)]

@@ -27,6 +27,8 @@ SELF_CHECK_PATH = "/self-check"
 """The path on that port at which the agent reports whether it could do its part in a failover."""
 METRICS_PORT = 9380
 """The HTTP port for Prometheus."""
+CLOSED_PORT = 65535
+"""The port that the NetworkPolicy of a cluster without TLS opens to nobody. It is the last, so one range omits it."""
 EXPORTER_PORT = 9121
 """The HTTP port with the metrics of the exporter sidecar."""
 EXPORTER_LOOPBACK = ("127.0.0.1", 9381)

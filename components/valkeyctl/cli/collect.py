@@ -109,6 +109,7 @@ from valkeyctl.operations.observe.limits import PodLimits, read_limits
 from valkeyctl.operations.observe.overrides import in_force
 from valkeyctl.operations.steps.pods.agents import check_agents
 from valkeyctl.operations.steps.pods.code import code_conditions
+from valkeyctl.operations.steps.pods.enforcement import enforcement_conditions
 from valkeyctl.operations.steps.pods.prefetch import observation_reads
 from valkeyctl.operations.topology.source.reports import request_report
 
@@ -466,15 +467,19 @@ def _tolerance(found: FoundInstance, current: Overview, observation: _StatusObse
 
 
 def _with_agent_checks(found: FoundInstance, current: Overview, observation: _StatusObservation) -> Overview:
-    """Add the condition `FailoverReady`. An instance that would not fail over is Degraded."""
+    """Add the conditions that the agents test. An instance that would not fail over is Degraded."""
     desired = found.desired
     is_ready = current.phase == Phase.READY
     pods = [one.endpoint.pod for one in observation.outcomes.values() if isinstance(one, NodeView | ServerView)]
     is_manual = found.architecture == REPLICA and desired.automatic_failover_s is None
     can_fail_over = desired.is_redundant and not is_manual and desired.source is None
-    added = check_agents(found.api, found.namespace, pods).conditions(is_ready=is_ready, can_fail_over=can_fail_over)
+    has_open_bus = found.architecture == CLUSTER and not (desired.credentials or {}).get("tls")
+    with ThreadPoolExecutor() as pool:
+        checks = pool.submit(check_agents, found.api, found.namespace, pods)
+        isolation = enforcement_conditions(found.discovery) if has_open_bus else []
+    added = checks.result().conditions(is_ready=is_ready, can_fail_over=can_fail_over)
     phase = str(Phase.DEGRADED) if is_ready and unhealthy_conditions(added) else current.phase
-    return replace(current, phase=phase, conditions=(*current.conditions, *added))
+    return replace(current, phase=phase, conditions=(*current.conditions, *added, *isolation))
 
 
 def _with_manual_changes(found: FoundInstance, current: Overview) -> Overview:

@@ -21,7 +21,7 @@ from valkeyctl.providers.resources.preflight import OBSERVED_KEYS
 from valkeyctl.providers.run import Request
 
 #: The inputs that only `check` receives. They are not stored, and cause no diff.
-_CHECK_ONLY_KEYS = ("provider_id", "job_templates", "pending_objects")
+_CHECK_ONLY_KEYS = ("provider_id", "job_templates", "open_ingress", "pending_objects")
 _UPDATE_KEYS = (
     "owner",
     "former_owners",

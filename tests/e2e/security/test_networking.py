@@ -40,7 +40,7 @@ def specs(*, egress: bool = True, **more: Any) -> Any:
         client = {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": f"{name}-client"}}}
         networking = {
             "tls": {"certificate": {"issuerRef": {"name": "test"}}, "clientAuth": "required"},
-            "policy": {"clients": [client], "egress": egress},
+            "policy": {"clients": [client], "scrapers": [], "egress": egress},
             "clusterDomain": DOMAIN,
         }
         persistence = {"size": "64Mi", "reclaimPolicy": "Delete"}

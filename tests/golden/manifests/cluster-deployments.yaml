@@ -1047,6 +1047,16 @@ spec:
         matchLabels:
           app.kubernetes.io/instance: cache
           app.kubernetes.io/name: valkey
+    ports:
+    - port: 6379
+      protocol: TCP
+    - port: 9379
+      protocol: TCP
+    - port: 25434
+      protocol: TCP
+    - endPort: 65534
+      port: 1
+      protocol: TCP
   - ports:
     - port: 9121
       protocol: TCP

@@ -6,13 +6,16 @@ Kubelet probes and port-forwards need no rule: Kubernetes always allows traffic 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from valkeyctl.agent.env import EXPORTER_PORT, METRICS_PORT
+import pulumi
+
+from valkeyctl.agent.env import AGENT_PORT, CLOSED_PORT, EXPORTER_PORT, METRICS_PORT
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
-from valkeyctl.kube.labels import MANAGED_BY_LABEL, NAME_LABEL, PART_OF_LABEL, SENTINEL_NAME, job_selector
+from valkeyctl.kube.labels import MANAGED_BY_LABEL, NAME_LABEL, PART_OF_LABEL, SENTINEL_NAME, bus_port, job_selector
 
 from ...args.access import NODE_PORT, Access
 from ...args.networking import ApiServerEgress, Networking, NetworkPolicy, NetworkPolicyPeer
+from ...args.search import COORDINATOR_PORT
 from ..metadata import selector
 
 if TYPE_CHECKING:
@@ -51,19 +54,25 @@ _DNS: Sequence[Rule] = (
 
 
 def server_policy_spec(
-    instance: str, networking: Networking, *, cluster: bool, exporter: bool, jobs: bool = False
+    instance: str,
+    networking: Networking,
+    *,
+    cluster: bool,
+    exporter: bool,
+    jobs: bool = False,
+    member_ports: Sequence[Rule] = (),
 ) -> NetworkPolicySpecArgsDict:
-    """Return a NetworkPolicy that admits `policy.clients` and `policy.scrapers` to their ports, and members to all.
+    """Return a NetworkPolicy that admits `policy.clients` and `policy.scrapers` to their ports, and the members.
 
     This protects the cluster bus, which has no authentication, and the agents' peer API. Members can reach each other
-    on any port, so Pods that were created with other ports stay connected. With `jobs`, its Jobs are clients too.
+    on `member_ports`, or else on any port. With `jobs`, the instance's Jobs are clients too.
     """
     members = selector(instance)
     policy = networking.policy
     metrics_ports = (EXPORTER_PORT, METRICS_PORT) if exporter else (METRICS_PORT,)
     ingress = [
         *_open_to(policy.clients, CLIENT_PORT),
-        {"from": _pods(members)},
+        {"from": _pods(members), "ports": list(member_ports)} if member_ports else {"from": _pods(members)},
         *_open_to(policy.scrapers, *metrics_ports),
     ]
     if jobs and policy.clients is not None:
@@ -74,6 +83,21 @@ def server_policy_spec(
         if policy.clients is not None:
             ingress.append({"from": _SENTINELS, "ports": _tcp(CLIENT_PORT)})
     return _policy_spec(members, policy, ingress, [*egress, *_to_exposed_servers(networking.access)])
+
+
+def all_but_closed_port(instance: str, namespace: pulumi.Input[str], *, search: bool) -> list[Rule]:
+    """Return every TCP port except `CLOSED_PORT`, on which the agents of a cluster test that the policy is enforced.
+
+    The ports that the members need are also listed one by one, because some network plugins ignore `endPort`.
+    `search` is whether that includes the coordinator of valkey-search.
+    """
+    if isinstance(namespace, str):
+        bus: pulumi.Input[int] = bus_port(instance, namespace)
+    else:
+        bus = pulumi.Output.from_input(namespace).apply(lambda known: bus_port(instance, known))
+    needed = [CLIENT_PORT, AGENT_PORT, COORDINATOR_PORT] if search else [CLIENT_PORT, AGENT_PORT]
+    others = {"port": 1, "endPort": CLOSED_PORT - 1, "protocol": "TCP"}
+    return [*_tcp(*needed), {"port": bus, "protocol": "TCP"}, others]
 
 
 def source_policy_spec(instance: str, networking: Networking, port: int) -> NetworkPolicySpecArgsDict:

@@ -15,6 +15,7 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.metrics.promotions import bus_silence_s
+from valkeyctl.agent.peers import enforcement
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
@@ -87,6 +88,8 @@ class ClusterAgent:
             self._update_peer_addresses,
             PromotionRecorder(local, bus_silence_s).on_poll,
         ]
+        # It listens before the peer API does, or a peer would take the refused connection for an enforced policy.
+        self._closed_port = None if environment.tls else enforcement.closed_port_server(environment, log)
         # Seed the peer addresses from the previous server's nodes.conf.
         self.peers.update_from_node_table(local.files.node_table())
 
@@ -98,8 +101,11 @@ class ClusterAgent:
         return self.local.connect_to(info["master_host"], int(info["master_port"]))
 
     def routes(self) -> Mapping[str, http.Route]:
-        """Return the peer API."""
-        return {self._peer_api.path: self._peer_api.route(self._status_for)}
+        """Return the peer API, and the test of the NetworkPolicy."""
+        return {
+            self._peer_api.path: self._peer_api.route(self._status_for),
+            enforcement.PATH: enforcement.enforcement_route(self.peers),
+        }
 
     def start(self, threads: Threads) -> None:
         """Start the threads that handle takeover, a busy server, a full disk, the shutdown and reconciles."""
@@ -112,6 +118,8 @@ class ClusterAgent:
         threads.start("disk", API_HEARTBEAT_S, DiskSwitchover(self.local, self._shutdown).run)
         policy = ClusterReconcilePolicy(self.local.environment)
         threads.start("leader", API_HEARTBEAT_S, Leader(self.local, self.peers, policy).run)
+        if self._closed_port is not None:
+            threads.start("closed-port", 30.0, self._closed_port.run)
 
     def _status_for(self, peer: MemberStatus) -> MemberStatus:
         self._takeover.on_peer_status(peer)

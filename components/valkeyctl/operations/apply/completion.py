@@ -13,6 +13,7 @@ from valkeyctl.kube.records.status import (
 from valkeyctl.operations.apply.publication import ActiveSpec, publish
 from valkeyctl.operations.steps.config.verify import verify_config, verify_modules
 from valkeyctl.operations.steps.data_loss import await_loss_reports, forget_removed_shards
+from valkeyctl.operations.steps.pods.enforcement import require_enforcement
 from valkeyctl.operations.steps.pods.watch import wait_for_sidecars
 from valkeyctl.operations.steps.progress import Health
 from valkeyctl.operations.steps.rollout.temporary_replicas import clean_up_temporary_replicas
@@ -48,6 +49,11 @@ class Completion:
         if self._active.await_new_pods():
             updater.reconcile()
         context.canary.record_completed(self._desired.members)
+
+    def verify_isolation(self) -> None:
+        """Stop a new cluster whose bus is open to every Pod, before applications get its connection Secrets."""
+        if self._desired.relies_on_policy and not self._context.formed:
+            require_enforcement(self._updater.session.discovery, self._context)
 
     def record_release(self) -> str:
         """Publish that all Pods run this release, and return the release that the instance now records (ADR 31)."""

@@ -122,6 +122,7 @@ def _apply(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         stages.run()
         completion = Completion(stages.active, context)
         completion.verify_pods()
+        completion.verify_isolation()
         release = completion.record_release()
         secret_distribution.write(topology.desired, context.api, context.engine)
         completion.load_data()

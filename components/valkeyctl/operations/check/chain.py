@@ -25,6 +25,7 @@ from valkeyctl.operations.check import (
     port_forward,
     prefetch,
     quota,
+    restricted_ingress,
     retention,
     sentinel_tls,
     temporary_replicas,
@@ -108,6 +109,7 @@ SAFETY_CHECKS = (
     Check(open_users.preview_open_users, PARTIAL_CHECK | CHECK),
     Check(checks.warn_of_newlines, CHECK, needs_servers=True),
     Check(secret_distribution.check, CHECK | CREATE | UPDATE),
+    Check(restricted_ingress.refuse_widening, CHECK),
     Check(added_selector.check, CHECK),
     Check(refuse_ignored_insertions, CHECK),
     Check(storage.warn_of_missing_classes, CHECK),
@@ -137,7 +139,7 @@ def run(phase: Phase, change: Change, rows: Sequence[Check] = (*IDENTITY_CHECKS,
 def check(change: Change) -> CheckResults | None:
     """Run the checks, and return what they observe, or None after a partial check. Read-only."""
     change = replace(change, is_planning=True)
-    if change.new.unknown - {"provider_id", "job_templates", "retention"}:
+    if change.new.unknown - {"provider_id", "job_templates", "open_ingress", "retention"}:
         run(PARTIAL_CHECK, change)
         return None
     run(CHECK, change, IDENTITY_CHECKS)

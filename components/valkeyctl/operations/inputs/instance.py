@@ -99,6 +99,7 @@ class CheckInputs(SharedInputs, DesiredState):
         pending_objects: The dependencies of the instance that this preview plans to create. Only `check` receives them.
         pod_templates: One for each kind of Pod, which the API server validates in a dry run.
         job_templates: The same for each CronJob, with its spec as the template. Only `check` receives them.
+        open_ingress: The keys of `networking.policy` whose ports are open to every source. Only `check` receives them.
         start: None if an official image runs with the defaults. If it changes, or no running server can test the
             live settings, a temporary server tests the image and all settings.
         modules: The paths of the servers' modules.
@@ -124,6 +125,7 @@ class CheckInputs(SharedInputs, DesiredState):
     pending_objects: tuple[PendingObject, ...] = ()
     pod_templates: tuple[PodTemplate, ...] = ()
     job_templates: tuple[PodTemplate, ...] = ()
+    open_ingress: tuple[str, ...] = ()
     start: StartInputs | None = None
     modules: Sequence[str] = ()
     agent_image: str | None = None

@@ -318,6 +318,7 @@ class AssignmentInputs(SharedInputs):
         backup_location: The URL of `backup.destination`, or "" without `backup`.
         min_ready_s: The seconds for which changed containers must run before a shard loses its last old Pod.
         bootstrap: The data with which to fill the instance once.
+        relies_on_policy: Whether the instance has a cluster bus that only its NetworkPolicy protects.
         used_consent: The highest serial number of `allowDataLoss` that earlier updates have used up.
     """
 
@@ -327,6 +328,7 @@ class AssignmentInputs(SharedInputs):
     backup_location: str = ""
     min_ready_s: int = 0
     bootstrap: BootstrapSpec | None = None
+    relies_on_policy: bool = False
     previous_bootstrap: PreviousBootstrap = field(default=PreviousBootstrap(), metadata=COMPUTED)
     used_consent: int = field(default=0, metadata=COMPUTED)
 
