@@ -74,9 +74,11 @@ test-unit:
 # The unit tests of what runs on a deployer's machine, which also have to pass on macOS.
 PORTABLE_TESTS := $(addprefix tests/unit/,cli components dataplane kube operations policies providers settings test_interpreter.py test_spawn.py) \
   $(addprefix tests/unit/local/,test_context.py test_host_tools.py test_plugin.py)
-# In this order: three that run the containers' scripts, and those that need /proc, /dev/full and the address 127.0.0.2.
+# In this order: three that run the containers' scripts, and those that need /proc, /dev/full, the address 127.0.0.2
+# and posix_fadvise.
 LINUX_ONLY_TESTS := components/manifests/test_code.py components/test_memory_script.py components/test_sentinel_tls.py \
-  dataplane/test_key_file.py cli/test_collect.py::test_output_write_error_has_no_traceback operations/test_egress_watch.py
+  dataplane/test_key_file.py cli/test_collect.py::test_output_write_error_has_no_traceback operations/test_egress_watch.py \
+  cli/test_upload.py::test_receiver
 
 .PHONY: test-portable
 test-portable: venv

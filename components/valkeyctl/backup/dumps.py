@@ -25,7 +25,7 @@ def require_dump(name: str, start: bytes) -> None:
     A newer server may load a compressed file, but a restore could not divide it.
     """
     if start.startswith(_AOF_STARTS):
-        raise _aof(name, "it begins with a command or an AOF manifest")
+        raise aof_error(name, "it begins with a command or an AOF manifest")
     if not rdb_version(start):
         raise PermanentError(
             f"{name} is not a plain RDB file",
@@ -35,7 +35,7 @@ def require_dump(name: str, start: bytes) -> None:
             "and save again.",
         )
     if parse_rdb_header(start).is_aof_base:
-        raise _aof(name, "it is only the base file, and the writes since the last rewrite are in the `.incr.aof` files")
+        raise aof_error(name, "it is only the base file, and later writes are in the `.incr.aof` files")
 
 
 def require_current(name: str, start: bytes, aof_times: Mapping[str, float]) -> None:
@@ -70,7 +70,7 @@ def _format_time(unix_time: float) -> str:
 def trailing_data(name: str, where: str, *, is_aof: bool) -> PermanentError:
     """Return the error for bytes after the end of the RDB, which a server would ignore. `where` locates them."""
     if is_aof:
-        return _aof(name, f"its latest writes are commands after an RDB preamble: {where}")
+        return aof_error(name, f"its latest writes are commands after an RDB preamble: {where}")
     return PermanentError(
         f"{name} continues after the end of its RDB",
         cause=f"it is corrupt, or several files were joined: {where}",
@@ -87,5 +87,6 @@ def truncated(name: str, size: int) -> PermanentError:
     )
 
 
-def _aof(name: str, cause: str) -> PermanentError:
+def aof_error(name: str, cause: str) -> PermanentError:
+    """Return the error for an AOF in place of a dump."""
     return PermanentError(f"{name} is an append-only file (AOF), not an RDB dump", cause=cause, remedy=_DUMP_FROM_AOF)

@@ -70,6 +70,10 @@ lazy from valkeyctl.cli.overrides.setting import SettingRequest, set_setting
 lazy from valkeyctl.cli.report import Report
 lazy from valkeyctl.cli.restore_keys import describe_restored, restore_keys
 lazy from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, camel_case, exit_code_of, print_overviews
+lazy from valkeyctl.cli.upload.files import local_data
+lazy from valkeyctl.cli.upload.objects import new_target
+lazy from valkeyctl.cli.upload.result import bootstrap_spec, describe_removal, spec_lines
+lazy from valkeyctl.cli.upload.transfer import upload
 lazy from valkeyctl.dataplane.errors import ValkeyctlError
 lazy from valkeyctl.dataplane.model import CLIENT_PORT, DEFAULT_NAMESPACE, MAX_SHARDS
 lazy from valkeyctl.kube.api.client import Api, connect
@@ -570,6 +574,47 @@ def download(
     else:
         contents = describe_contents(result.keys, sum(file.size_bytes for file in result.files))
         typer.echo(f"Downloaded backup {result.backup} of {result.creator} to {result.directory}: {contents}.")
+
+
+@backup_app.command("upload")
+def upload_backup(
+    path: Annotated[Path, typer.Argument(description="An RDB file, which may be compressed, or a backup's folder.")],
+    *,
+    namespace: Annotated[
+        str,
+        typer.Option(
+            "--namespace",
+            "-n",
+            callback=validate_name,
+            description="The instance's namespace. It is created if missing.",
+        ),
+    ] = DEFAULT_NAMESPACE,
+    storage_class: Annotated[
+        str | None, typer.Option(description="The PVC's class. Default: the default class.")
+    ] = None,
+    size: Annotated[str | None, typer.Option(description="The PVC's size. Default: enough for the files.")] = None,
+    image: Annotated[str | None, typer.Option(description="An image with Python. Default: the agent's.")] = None,
+    yes: Yes = False,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Copy an RDB file or a downloaded backup to a new PVC, and print the `bootstrap` key that restores it."""
+    with _exit_on_error(), ExitStack() as cleanup:
+        with console_output() as output:
+            data = cleanup.enter_context(local_data(path, output))
+        target = new_target(data, namespace, size=size, storage_class=storage_class, image=image)
+        api = _connect(kubeconfig, context)
+        claim = f"the new PVC {target.name} ({target.storage}) in namespace {namespace}"
+        confirm(f"This copies {data} to {claim}, in {api.target.origin}.", yes=yes)
+        with console_output() as output:
+            is_new_namespace = upload(api, data, target, output)
+    typer.echo("Uploaded and verified. Add this to the instance's spec:", err=True)
+    if json_output:
+        _print_json(bootstrap_spec(data, target))
+    else:
+        typer.echo(spec_lines(data, target))
+    typer.echo(describe_removal(target, kubeconfig, context, is_new_namespace=is_new_namespace), err=True)
 
 
 @backup_app.command("restore-keys")
