@@ -16,7 +16,7 @@ from tests.dataplane.servers import NEWEST, PORT, new_address
 from tests.support.desired_states import group_state
 from tests.support.timeouts import LONG_WAIT_S
 from valkeyctl.agent.env import AGENT_PORT
-from valkeyctl.agent.failover.delegated import VALID_S
+from valkeyctl.agent.failover.requested import VALID_S
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, PooledServer
 from valkeyctl.dataplane.connection.wire import open_tcp
 from valkeyctl.dataplane.errors import UnreachableError

@@ -31,7 +31,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.leases import primary, reconcile
 from valkeyctl.kube.leases.holder import Holder
 from valkeyctl.kube.records import desired_state, status
-from valkeyctl.kube.records.delegation import Delegation, DelegationResult
+from valkeyctl.kube.records.delegation import Delegation, DelegationResult, PromotionRequest
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state, render_desired_state
 from valkeyctl.kube.records.history import HistoryEntry
 from valkeyctl.kube.records.overrides import Overrides
@@ -167,6 +167,11 @@ FORMATS = {
     "source report": _record(SourceReport),
     "switchover request": Format(
         example(Delegation), lambda one: one.signed(b"key"), lambda body: Delegation.verified(body.encode(), [b"key"])
+    ),
+    "promotion request": Format(
+        example(PromotionRequest),
+        lambda one: one.signed(b"key"),
+        lambda body: PromotionRequest.verified(body.encode(), [b"key"]),
     ),
     "switchover result": _record(DelegationResult),
     "user": _record(UserSpec),

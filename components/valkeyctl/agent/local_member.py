@@ -24,8 +24,8 @@ from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.events import WARNING, record_event
 from valkeyctl.kube.api.objects import path_of
-from valkeyctl.kube.events import WARNING, record_event
 
 SERVER_TIMEOUT_S = 2.0
 

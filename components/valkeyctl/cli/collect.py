@@ -88,6 +88,7 @@ from valkeyctl.kube.pods.workloads import list_workloads, requested_members
 from valkeyctl.kube.records.desired_state import (
     ClusterSection,
     DesiredCluster,
+    DesiredGroup,
     DesiredState,
     ReplicationSection,
     published_release,
@@ -101,7 +102,7 @@ from valkeyctl.kube.records.status import (
     recorded_primary,
     replication_spec,
 )
-from valkeyctl.kube.replication import observe_replication_group
+from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.inputs.advisories import advisory_warnings
@@ -584,29 +585,37 @@ def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _StatusObservation
     return _StatusObservation(report(spec, view), pods, zones, view.outcomes, todo, rows)
 
 
-def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _StatusObservation:
-    api = found.api
-    namespace = found.namespace
-    instance = found.instance
-    discovery = found.discovery
+def _as_group(found: FoundInstance) -> DesiredGroup:
     # The workloads name the topology. The status may be missing, or lack its section.
-    desired = replace(found.desired, replication=found.desired.replication or ReplicationSection()).as_group
-    status = found.status
-    credentials = dialer.credentials
-    spec = replication_spec(desired, instance, status)
-    watch = trusted_sentinel_config(desired.replication.monitored_by, namespace, instance)
-    members = desired.members_in(namespace, instance)
-    access = None if watch is None else sentinel_access_of(watch, members, api, transport, credentials)
-    uses_lease = desired.replication.automatic_failover_s is not None
+    return replace(found.desired, replication=found.desired.replication or ReplicationSection()).as_group
+
+
+def observe_group(
+    found: FoundInstance, dialer: Dialer, transport: str
+) -> tuple[ReplicationObservation, SentinelAccess | None]:
+    """Query a replication group's servers, and its Lease or Sentinels. Also returns the access to the latter."""
+    desired = _as_group(found)
+    watch = trusted_sentinel_config(desired.replication.monitored_by, found.namespace, found.instance)
+    members = desired.members_in(found.namespace, found.instance)
+    access = None if watch is None else sentinel_access_of(watch, members, found.api, transport, dialer.credentials)
     observed = observe_replication_group(
-        spec,
-        discovery,
+        replication_spec(desired, found.instance, found.status),
+        found.discovery,
         dialer,
         timeout_s=STATUS_TIMEOUT_S,
         sentinel_access=access,
-        uses_lease=uses_lease,
-        recorded=recorded_primary(status),
+        uses_lease=desired.replication.automatic_failover_s is not None,
+        recorded=recorded_primary(found.status),
     )
+    return observed, access
+
+
+def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _StatusObservation:
+    api = found.api
+    discovery = found.discovery
+    desired = _as_group(found)
+    uses_lease = desired.replication.automatic_failover_s is not None
+    observed, access = observe_group(found, dialer, transport)
     pods, zones = _with_nodes(discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(access)])
     placement = placement_of(api, pods, known_zones=_known_zones(found, zones))
     advice = partition_advice(observed.view, placement, uses_lease=uses_lease)

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, replace
+from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
@@ -69,6 +70,9 @@ lazy from valkeyctl.cli.overrides.hold import start_hold
 lazy from valkeyctl.cli.overrides.setting import SettingRequest, set_setting
 lazy from valkeyctl.cli.report import Report
 lazy from valkeyctl.cli.restore_keys import describe_restored, restore_keys
+lazy from valkeyctl.cli.roles.replacement import replace_member
+lazy from valkeyctl.cli.roles.session import open_session
+lazy from valkeyctl.cli.roles.switchover import SwitchoverOptions, switch_over
 lazy from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, camel_case, exit_code_of, print_overviews
 lazy from valkeyctl.cli.upload.files import local_data
 lazy from valkeyctl.cli.upload.objects import new_target
@@ -96,6 +100,7 @@ app.add_typer(override_app, name="override")
 
 _API_RETRY_S = 3.0
 _WATCH_INTERVAL_S = 2.0
+_AVOID_NODE_FOR = cast("timedelta", "12h")  # Typer parses a default as it does an argument.
 
 
 def _print_version(requested: bool) -> None:  # noqa: FBT001 - the signature of a Typer callback
@@ -181,6 +186,55 @@ def history(
         typer.echo(json.dumps(history_as_json(found.history), indent=2))
     else:
         print_history(found.history, instance)
+
+
+@app.command()
+def switchover(
+    instance: Instance,
+    *,
+    to: Annotated[str | None, typer.Option(metavar="POD", description="Promote this replica.")] = None,
+    off_node: Annotated[
+        str | None, typer.Option(metavar="NODE", description="Move all primaries off this node, and keep them off.")
+    ] = None,
+    shard: Annotated[int | None, typer.Option(ge=0, description="Promote the best replica of this shard.")] = None,
+    duration: Expiry = _AVOID_NODE_FOR,
+    reason: Reason = NO_REASON,
+    yes: Yes = False,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
+) -> None:
+    """Move a primary to another Pod, or off a Kubernetes node, without losing a write."""
+    if sum(option is not None for option in (to, off_node, shard)) > 1:
+        raise typer.BadParameter("pass only one of --to, --off-node and --shard.")
+    options = SwitchoverOptions(to, off_node, shard, duration, reason, yes)
+    with _exit_on_error():
+        found = _find_one(instance, namespace, kubeconfig, context)
+        with open_session(found, transport) as session:
+            switch_over(session, options)
+
+
+@app.command("replace")
+def replace_pod(
+    instance: Instance,
+    pod: Annotated[str, typer.Argument(description="The Pod of the member.")],
+    *,
+    reason: Reason = NO_REASON,
+    timeout: Annotated[
+        int, typer.Option(parser=parse_duration, metavar="DURATION", description="How long to wait for the new Pod.")
+    ] = cast("int", "10m"),
+    yes: Yes = False,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
+) -> None:
+    """Replace a member's Pod and volume with empty ones that copy the primary. Refuses the last good copy."""
+    with _exit_on_error():
+        found = _find_one(instance, namespace, kubeconfig, context)
+        with open_session(found, transport) as session:
+            replace_member(session, pod, reason=reason, timeout_s=timeout, yes=yes)
 
 
 @app.command()

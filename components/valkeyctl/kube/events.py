@@ -1,13 +1,6 @@
-"""Kubernetes Events on an instance's workloads, which record the applied steps even if `pulumi up` fails.
+"""Kubernetes Events on an instance's workloads, which record the applied steps even if `pulumi up` fails."""
 
-An Event's name is derived from its content, so a repetition increments `count` instead of adding an object. Agents
-may only create Events, because RBAC cannot limit them to their own by name. The names of their Events therefore
-include a timestamp.
-"""
-
-import hashlib
 import threading
-import time
 from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -15,13 +8,11 @@ from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiConflictError, KubeError
-from valkeyctl.kube.api.objects import Object, path_of, timestamp
-from valkeyctl.kube.labels import MANAGER
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.events import NORMAL, WARNING, record_event
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.workloads import name_of, shard_of
 
-NORMAL = "Normal"
-WARNING = "Warning"
 #: The limit on step Events per `EventRecorder`. Without it, a cluster of 128 shards would flood the namespace.
 MAX_EVENTS = 64
 #: Up to this many shards, a phase is recorded for every shard. Above it, only for the first.
@@ -84,46 +75,3 @@ class EventRecorder:
                 record_event(
                     self.api, workload, kind=kind, reason=reason, message=message, create_only=self.create_only
                 )
-
-
-def record_event(
-    api: Api, involved: Object, *, kind: str, reason: str, message: str, create_only: bool = False
-) -> None:
-    """Create an Event on the object `involved`, or increment the count of an identical one. Raises KubeError."""
-    metadata = involved["metadata"]
-    namespace = str(metadata["namespace"])
-    text = message[:1000]
-    digest = hashlib.sha256(f"{metadata['uid']} {kind} {reason} {text}".encode()).hexdigest()[:16]
-    name = f"{metadata['name']}.{digest}" + (f".{time.time_ns() // 1_000_000:x}" if create_only else "")
-    collection = path_of("v1", "events", namespace)
-    now = timestamp()
-    body: Object = {
-        "apiVersion": "v1",
-        "kind": "Event",
-        "metadata": {"name": name, "namespace": namespace},
-        "involvedObject": {
-            "apiVersion": involved.get("apiVersion") or "apps/v1",
-            "kind": involved.get("kind") or "StatefulSet",
-            "name": metadata["name"],
-            "namespace": namespace,
-            "uid": metadata["uid"],
-        },
-        "type": kind,
-        "reason": reason,
-        "message": text,
-        "source": {"component": MANAGER},
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-        "count": 1,
-        "reportingComponent": MANAGER,
-        "reportingInstance": MANAGER,
-    }
-    try:
-        api.create(collection, body)
-    except ApiConflictError:
-        if create_only:
-            return  # An identical Event was created in the same millisecond.
-        path = f"{collection}/{name}"
-        existing = api.find(path)
-        if existing is not None:
-            api.merge(path, {"count": int(existing.get("count") or 1) + 1, "lastTimestamp": now})

@@ -69,7 +69,7 @@ def test_volume_of_a_lost_node_is_discarded_by_the_suggested_command(
     }
     kube.request("POST", volumes, {"metadata": {"name": stack.namespace}, "spec": spec})
     request.addfinalizer(lambda: kube.request("DELETE", f"{volumes}/{stack.namespace}"))
-    command = f"delete pvc/data-{lost.pod} pod/{lost.pod} --wait=false"
+    command = f"replace {INSTANCE} {lost.pod} -n {stack.namespace}"
     with deployment.writing(wait=1):
         kube.delete(CLAIMS, stack.namespace, f"data-{lost.pod}")  # This completes once no Pod uses it.
         kube.delete("pods", stack.namespace, lost.pod)
@@ -79,7 +79,7 @@ def test_volume_of_a_lost_node_is_discarded_by_the_suggested_command(
             timeout_s=TIMEOUT_S,
             pause_s=2,
         )
-        kube.kubectl(stack.namespace, *command.split())
+        stack.valkeyctl(*command.split(), "--yes")
         cluster.healed()
         deployment.apply(protect=None)
     assert node_ids(cluster)[lost.pod] != lost.node_id, "an empty volume yields a new node ID"

@@ -23,7 +23,7 @@ from valkeyctl.agent.http import AgentHttpServer, Request, Response
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics import exporter
 from valkeyctl.agent.metrics.collector import AgentCollector, StatusWatch, metrics_server
-from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s
+from valkeyctl.agent.recovery.promotion_counter import PromotionCounter, Silence, bus_silence_s
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
@@ -166,7 +166,7 @@ def test_switchover_is_counted_if_the_promotion_overtakes_the_fence_check() -> N
     link = group.connect_to_upstream.return_value.__enter__.return_value
     fenced = b"role:master\r\nconnected_slaves:0\r\nmaster_failover_state:waiting-for-sync\r\n"
     link.execute.side_effect = lambda _: time.sleep(0.05) or [fenced]
-    with patch("valkeyctl.agent.metrics.promotions.FENCE_CHECK_S", 30):
+    with patch("valkeyctl.agent.recovery.promotion_counter.FENCE_CHECK_S", 30):
         assert promotions(link_silence_s, replica(1), replica(2, "down"), primary(3), group=group) == (0, 1, 0)
 
 

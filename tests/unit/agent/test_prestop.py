@@ -77,6 +77,17 @@ def test_targets_are_replicas_that_can_become_good_copies(surviving: frozenset[s
     assert {address.host for address in unfit_targets(polled, shard)} == unfit
 
 
+@pytest.mark.parametrize(
+    ("other", "excluded"),
+    [("ip=other,offset=9000000,lag=0", "suspect"), ("ip=other,offset=9000000,lag=9", "other")],
+    ids=["another good copy", "last good copy"],
+)
+def test_replica_on_an_avoided_node_is_the_last_resort(other: str, excluded: str) -> None:
+    polled = with_replicas("ip=suspect,offset=9000000,lag=0", other)
+    shard = ShardPods(0.0, 0.0, replica_expected=True, surviving=None, avoided=frozenset({"suspect"}))
+    assert {address.host for address in unfit_targets(polled, shard)} == {excluded}
+
+
 LINKED = ("role:slave", "master_link_status:up", "master_sync_in_progress:0")
 
 

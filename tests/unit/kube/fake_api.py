@@ -459,6 +459,8 @@ def _matches_fields(item: Object, selector: str | None) -> bool:
         actual: Any = item
         for part in path.removesuffix("!").split(".") if has_value else []:
             actual = (actual or {}).get(part)
+        if isinstance(actual, bool):
+            actual = str(actual).lower()
         if has_value and (actual == value) == path.endswith("!"):
             return False
     return True

@@ -32,7 +32,7 @@ def advice(state: PodState, outcome: object) -> list[str]:
 def test_volume_may_be_discarded_if_the_primary_has_the_data(primary: object) -> None:
     restore, discard = advice(STRANDED, primary)
     assert "restore a node" in restore
-    assert "`kubectl -n valkey delete pvc/data-i-s0-1 pod/i-s0-1 --wait=false`" in discard
+    assert "`valkeyctl replace i i-s0-1 -n valkey`" in discard
     assert "from i-s0-0" in discard
 
 

@@ -14,7 +14,8 @@ from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, OwnershipError, SecretMissingError
-from valkeyctl.kube.events import EventRecorder, record_event
+from valkeyctl.kube.api.events import record_event
+from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.ownership import ObjectRef, check_ownership, delete_owned, foreign_objects, list_kinds
 from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState
 from valkeyctl.kube.records.status import (

@@ -28,12 +28,15 @@ def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, m
     monkeypatch.setattr(DnsExpiry, "wait", wait)
     spec = ClusterSpec("t", SHARDS, 2, planned_layout(SHARDS), formed=True)
     view = formed(replace(spec, primaries=dict.fromkeys(range(leaving), 2))).view()
-    found: Any = SimpleNamespace(api=None, discovery=dict, dialer=None, spec=spec, observe=lambda: view)
+    found: Any = SimpleNamespace(
+        api=None, discovery=Mock(return_value={}), dialer=None, spec=spec, observe=lambda: view
+    )
     deadlines = list[float]()
     monkeypatch.setattr(scale_in, "find_instance", lambda *_a, **_k: found)
     monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: deadlines.append(deadline_s))
     monkeypatch.setattr(scale_in, "read_pod_states", Mock(return_value=[]))
     unused: Any = None
+    monkeypatch.setattr(scale_in, "read_avoided_nodes", lambda *_: ())
     scale_in.move_primaries(unused, 1, unused, is_cluster=True)
     assert deadlines == [scale_in.SCALE_IN_TIMEOUT_S + extra * EXTRA_SWITCHOVER_S]
     assert wait.call_args.args[1] == [Member(shard, ordinal) for shard in range(leaving) for ordinal in (0, 1)]

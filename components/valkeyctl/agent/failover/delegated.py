@@ -5,12 +5,12 @@ Clients wait during a switchover, and it takes many round trips. Those are much 
 
 import json
 import threading
-import time
 from collections.abc import Iterable
 from contextlib import ExitStack
 from dataclasses import replace
 from http import HTTPStatus
 
+from valkeyctl.agent.failover.requested import ReplayGuard
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.group import ReplicationGroup
@@ -27,8 +27,6 @@ from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.kube.records.delegation import Delegation, DelegationResult
 from valkeyctl.kube.records.serialization import encode
 
-VALID_S = 8.0
-"""Seconds after `issued_at` within which the agent starts the switchover."""
 _PROBE = ("INFO", "server")
 _SOURCE = "switchover"
 
@@ -41,7 +39,7 @@ class DelegatedSwitchover:
         self._group = group
         self._routing = routing
         self._lock = threading.Lock()
-        self._last_issued_at = time.time()  # A previous agent process may have accepted any earlier request.
+        self._replays = ReplayGuard()
 
     def respond(self, request: Request) -> Response:
         """Switch over, and respond with a `DelegationResult`. The statuses 403 and 409 mean that nothing changed."""
@@ -86,10 +84,7 @@ class DelegatedSwitchover:
         """Record the request as used. Raises ValkeyctlError unless it is new, recent and meant for this member."""
         if delegation.switchover.primary.ordinal != self._local.environment.member.ordinal:
             raise ValkeyctlError("the request is for another member")
-        is_recent = abs(time.time() - delegation.issued_at) <= VALID_S
-        if not is_recent or delegation.issued_at <= self._last_issued_at:
-            raise ValkeyctlError("the request has expired or was already used")
-        self._last_issued_at = delegation.issued_at
+        self._replays.accept(delegation.issued_at)
 
     def _connect(self, planned: PlannedSwitchover, connections: ExitStack) -> SwitchoverDriver:
         """Return the driver, once the servers that it depends on have responded. Raises ValkeyctlError or OSError."""

@@ -36,11 +36,13 @@ class SwitchoverRequest:
         deadline: The monotonic time after which no attempt starts.
         excluded: The replicas that must not be promoted, by the address under which the server lists them.
         is_urgent: Whether clients already fail, so that waiting for a better moment gains nothing.
+        server_stays: Whether the server keeps running, so that the switchover must leave no temporary setting behind.
     """
 
     deadline: float
     excluded: frozenset[Address] = frozenset()
     is_urgent: bool = False
+    server_stays: bool = False
 
 
 class ShutdownSwitchover(ABC):

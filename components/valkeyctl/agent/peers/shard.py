@@ -4,11 +4,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from valkeyctl.agent.env import Environment
+from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, terminating
 from valkeyctl.kube.labels import FAILOVER
+from valkeyctl.kube.pods.avoided import read_recorded_nodes
 from valkeyctl.kube.pods.workloads import requested_members
 from valkeyctl.kube.records.desired_state import read_desired_state
 
@@ -32,6 +34,17 @@ def other_members(env: Environment, api: Api) -> dict[Member, Object | None]:
     """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
     _, others = read_shard(env, api, without=env.member)
     return others
+
+
+def avoided_hosts(env: Environment, api: Api, others: Mapping[Member, Object | None]) -> frozenset[str]:
+    """Return the hosts of those of `others` that run on a node in an override, or none if that is unknown."""
+    with suppress(ValkeyctlError):
+        nodes = read_recorded_nodes(api, env.namespace, env.instance)
+        if there := {
+            member: pod for member, pod in others.items() if pod and (pod.get("spec") or {}).get("nodeName") in nodes
+        }:
+            return surviving_hosts(env, api, there)
+    return frozenset()
 
 
 def surviving_hosts(env: Environment, api: Api, others: Mapping[Member, Object | None]) -> frozenset[str]:

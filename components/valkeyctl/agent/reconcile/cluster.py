@@ -27,6 +27,7 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import ClusterView, Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.pods.avoided import read_recorded_nodes
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredCluster
@@ -136,6 +137,8 @@ class MajorityGuard:
         self._write_status(view)
         pods = read_pod_states(reporter.discovery, state.members)
         placement = placement_of(reporter.context.api, pods, known_zones=reporter.status.zones)
+        env = reporter.context.local.environment
+        placement = replace(placement, avoided=read_recorded_nodes(reporter.context.api, env.namespace, env.instance))
         axes = state.cluster.spread_primaries
         targets = majority_switchovers(roles, placement, axes) if state.protects_majority else []
         if not targets:

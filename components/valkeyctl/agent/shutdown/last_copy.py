@@ -17,7 +17,7 @@ from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember, PodEvents
-from valkeyctl.agent.peers.shard import other_members, surviving_hosts
+from valkeyctl.agent.peers.shard import avoided_hosts, other_members, surviving_hosts
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.shutdown.redirects import close_minimal_clients, count_redirects
 from valkeyctl.agent.shutdown.rules import (
@@ -261,11 +261,14 @@ class LastCopyGuard:
             self._log.warning(SOURCE, f"cannot check whether a replica is starting: {error.problem}")
             return known
         grace_s = float(own_pod["metadata"].get("deletionGracePeriodSeconds", 0))
+        avoided = avoided_hosts(env, api, others) if len(others) > 1 else frozenset[str]()
         if has_claim(own_pod):
             # The rest of the grace period is needed for saving the data.
             wait_s = min(PRESTOP_WAIT_S, grace_s - RESERVE_S)
             catch_up_s = max(wait_s, grace_s - EXIT_S - SAVE_S)
-            return ShardPods(wait_s, catch_up_s, replica_expected=bool(others), surviving=surviving, grace_s=grace_s)
+            return ShardPods(
+                wait_s, catch_up_s, replica_expected=bool(others), surviving=surviving, grace_s=grace_s, avoided=avoided
+            )
         leaving = [peer for peer in others.values() if peer is not None and terminating(peer)]
         # A primary with the annotation has found no surviving replica, so it does not switch over to this one.
         waits = any(STILL_SERVING_ANNOTATION in (peer["metadata"].get("annotations") or {}) for peer in leaving)
@@ -277,4 +280,5 @@ class LastCopyGuard:
             lacks_volume=True,
             switchover_possible=bool(leaving) and not waits,
             grace_s=grace_s,
+            avoided=avoided,
         )

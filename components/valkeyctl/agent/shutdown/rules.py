@@ -30,6 +30,7 @@ class ShardPods:
         lacks_volume: Whether that Pod is known to have no volume.
         switchover_possible: Whether a terminating peer may be switching over to that Pod, which has no volume.
         grace_s: The grace period of that Pod in seconds, or 0 if unknown.
+        avoided: The hosts of the other members that run on a node in an override.
     """
 
     wait_s: float
@@ -39,6 +40,7 @@ class ShardPods:
     lacks_volume: bool = False
     switchover_possible: bool = False
     grace_s: float = 0.0
+    avoided: frozenset[str] = frozenset()
 
     def limit_s(self, step: Step) -> float:
         """Return the seconds since the start of the hook after which it no longer takes `step`."""
@@ -67,10 +69,15 @@ def _can_catch_up(copy: Copy) -> bool:
 
 
 def unfit_targets(state: ServerState, shard: ShardPods) -> frozenset[Address]:
-    """Return the replicas that cannot become good copies, or none if no other is left: any may outlive the primary."""
+    """Return the replicas that cannot become good copies, or none if no other is left: any may outlive the primary.
+
+    Replicas on avoided nodes are included if a fit one is elsewhere. The primary stops anyway, so they are the last
+    resort, unlike in other planned changes.
+    """
     copies = dict(zip(state.online_replicas, shard.copies(state, state.offset), strict=True))
     unfit = frozenset(replica.at for replica, copy in copies.items() if not _can_catch_up(copy))
-    return unfit if len(unfit) < len(copies) else frozenset()
+    avoided = frozenset(replica.at for replica in copies if replica.at.host in shard.avoided)
+    return next((excluded for excluded in (unfit | avoided, unfit) if len(excluded) < len(copies)), frozenset())
 
 
 def is_dispensable(state: ServerState, offset: int) -> bool:

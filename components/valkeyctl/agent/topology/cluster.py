@@ -10,11 +10,10 @@ from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.failover.disk import DiskSwitchover
-from valkeyctl.agent.failover.promotions import PromotionRecorder
+from valkeyctl.agent.failover.requested import RequestedSwitchover
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.metrics.promotions import bus_silence_s
 from valkeyctl.agent.peers import enforcement
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
@@ -22,6 +21,8 @@ from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reconcile.lock import ReconcileContext, ReconcilePolicy, ReconcileResult
 from valkeyctl.agent.recovery.busy import ClusterBusyGuard
+from valkeyctl.agent.recovery.promotion_counter import bus_silence_s
+from valkeyctl.agent.recovery.promotions import PromotionRecorder
 from valkeyctl.agent.reporter import ClusterStatusReporter
 from valkeyctl.agent.server import client
 from valkeyctl.agent.server.monitor import CLUSTER_POLL
@@ -33,6 +34,7 @@ from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.delegation import PROMOTION_PATH
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus
 lazy from valkeyctl.agent.reconcile import cluster
@@ -101,10 +103,11 @@ class ClusterAgent:
         return self.local.connect_to(info["master_host"], int(info["master_port"]))
 
     def routes(self) -> Mapping[str, http.Route]:
-        """Return the peer API, and the test of the NetworkPolicy."""
+        """Return the peer API, the test of the NetworkPolicy, and the switchover."""
         return {
             self._peer_api.path: self._peer_api.route(self._status_for),
             enforcement.PATH: enforcement.enforcement_route(self.peers),
+            PROMOTION_PATH: RequestedSwitchover(self.local, self._shutdown, self._member_at).respond,
         }
 
     def start(self, threads: Threads) -> None:
@@ -120,6 +123,9 @@ class ClusterAgent:
         threads.start("leader", API_HEARTBEAT_S, Leader(self.local, self.peers, policy).run)
         if self._closed_port is not None:
             threads.start("closed-port", 30.0, self._closed_port.run)
+
+    def _member_at(self, host: str) -> Member | None:
+        return next((member for member, address in self.peers.addresses().items() if address == host), None)
 
     def _status_for(self, peer: MemberStatus) -> MemberStatus:
         self._takeover.on_peer_status(peer)

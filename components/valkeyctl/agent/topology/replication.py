@@ -7,7 +7,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover import delegated
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.disk import DiskSwitchover
-from valkeyctl.agent.failover.promotions import PromotionRecorder
+from valkeyctl.agent.failover.requested import RequestedSwitchover
 from valkeyctl.agent.http import Route
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
@@ -22,6 +22,7 @@ from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reconcile.lock import ReconcileContext, ReconcilePolicy, ReconcileResult
 from valkeyctl.agent.reconcile.routing import ClientRouter
 from valkeyctl.agent.recovery.busy import ReplicationBusyGuard
+from valkeyctl.agent.recovery.promotions import PromotionRecorder
 from valkeyctl.agent.reporter import ReplicationStatusReporter, StatusReporter
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.monitor import REPLICATION_POLL
@@ -123,6 +124,9 @@ class ReplicationAgent:
         own: dict[str, Route] = {
             self._peer_api.path: self._peer_api.route(self._status_for),
             source_report.PATH: self._source.handle_request,
+            delegation.PROMOTION_PATH: RequestedSwitchover(
+                self.local, self.mode, self._group.desired.member_at
+            ).respond,
         }
         if not self.mode.changes_roles:
             own[delegation.PATH] = delegated.DelegatedSwitchover(self.local, self._group, self._router).respond

@@ -1,5 +1,6 @@
 """The planners and the spec that apply during a rollout. Pure."""
 
+from collections.abc import Collection
 from dataclasses import replace
 
 from valkeyctl.dataplane.cluster.membership import announce_slots
@@ -17,6 +18,7 @@ from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import ClusterSpec, Member
+from valkeyctl.dataplane.placement.avoidance import describe_avoided, is_avoided
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
 from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
 from valkeyctl.dataplane.view import ClusterView, NodeView
@@ -39,18 +41,18 @@ def plan_roles(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
     return Steps(tuple(builder.actions), waits) if builder.actions or waits else Done()
 
 
-def plan_scale_in(spec: ClusterSpec, view: ClusterView, *, keep: int) -> ClusterPlan:
+def plan_scale_in(spec: ClusterSpec, view: ClusterView, *, keep: int, avoided: Collection[str] = ()) -> ClusterPlan:
     """Plan the switchovers before a scale-in, so that every primary has an ordinal below `keep`. Pure.
 
     `spec` must include the members that will be removed. A shard whose primary is unknown is waited for, because that
     primary may be one of them; a shard without slots is not. While waiting, the plan includes the normal repairs, or a
-    member that came back empty would never synchronize. No slots migrate.
+    member that came back empty would never synchronize. No slots migrate, and no primary moves to an `avoided` node.
     """
     state = ClusterState(spec, view)
     shards = decide_shards(state)
     builder = PlanBuilder[Action]()
     for shard in shards:
-        _plan_shard_scale_in(state, shards, shard, keep, builder)
+        _plan_shard_scale_in(state, shards, shard, builder, keep=keep, avoided=avoided)
     waits = (*builder.waits, *builder.symptoms)
     if builder.actions or not waits:
         return Steps(tuple(builder.actions), waits) if builder.actions else Done()
@@ -67,7 +69,13 @@ def leaving_primaries(spec: ClusterSpec, view: ClusterView, *, keep: int) -> tup
 
 
 def _plan_shard_scale_in(
-    state: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, builder: PlanBuilder[Action]
+    state: ClusterState,
+    shards: tuple[Shard, ...],
+    shard: Shard,
+    builder: PlanBuilder[Action],
+    *,
+    keep: int,
+    avoided: Collection[str],
 ) -> None:
     primary = owner_of(state, shard)
     first = Member(shard.index, 0)
@@ -81,10 +89,12 @@ def _plan_shard_scale_in(
                 builder.wait(node.member, f"it learns that {primary.member} has taken over")
         return
     candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_switchover_candidate(node, primary)]
-    best = switchover_target(
-        candidates, lambda node: Candidate(node.member, node.offset), primary_offset=primary.offset
-    )
-    if best is None:
+    allowed = [one for one in candidates if not is_avoided(one.endpoint.node_name, primary.endpoint.node_name, avoided)]
+    best = switchover_target(allowed, lambda node: Candidate(node.member, node.offset), primary_offset=primary.offset)
+    if best is None and candidates:
+        excluded = candidates[0]
+        builder.wait(first, f"it may be promoted: {describe_avoided(excluded.member, excluded.endpoint.node_name)}")
+    elif best is None:
         builder.wait(
             first,
             f"a remaining member with a healthy disk is in sync with {primary.member}, which is being removed",

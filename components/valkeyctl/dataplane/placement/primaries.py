@@ -61,7 +61,7 @@ def majority_switchovers(roles: ShardRoles, placement: Placement, axes: Sequence
     same objectives ensures that the result of `pulumi up` is never changed.
     """
     if not placement.spans_zones or (axes and "zone" not in axes):
-        placement = Placement(placement.nodes)
+        placement = replace(placement, zones={})
 
     def exposure(primaries: Mapping[int, int]) -> tuple[int, int]:
         """Return how many kinds of loss (node, zone) cost the majority, and how many primaries those losses take."""

@@ -50,6 +50,7 @@ def spread(roles: ShardRoles, placement: Placement) -> dict[int, int]:
 
     The result is stable: planning again from it changes nothing. A node without a known zone is its own zone. A member
     without a known node is not promoted; if it is already primary it may stay so, and is its own failure domain.
+    A member on an avoided node is not promoted, even if it is pinned.
     """
     shards = sorted(roles.primaries)
     choices = [_choices(roles, placement, shard) for shard in shards]
@@ -78,9 +79,11 @@ class _Choice:
 def _choices(roles: ShardRoles, placement: Placement, shard: int) -> list[_Choice]:
     current = roles.primaries[shard]
     pinned = roles.pinned.get(shard)
-    if pinned is not None:
+    primary = Member(shard, current)
+    if pinned is not None and not placement.avoids(Member(shard, pinned), primary):
         return [_choice(roles, placement, Member(shard, pinned), current)]
-    placed = {ordinal for ordinal in roles.eligible.get(shard, ()) if Member(shard, ordinal) in placement.nodes}
+    eligible = (Member(shard, ordinal) for ordinal in roles.eligible.get(shard, ()))
+    placed = {one.ordinal for one in eligible if one in placement.nodes and not placement.avoids(one, primary)}
     return [_choice(roles, placement, Member(shard, ordinal), current) for ordinal in sorted({current, *placed})]
 
 

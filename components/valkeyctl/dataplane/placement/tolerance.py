@@ -7,6 +7,7 @@ from enum import StrEnum
 from functools import cached_property
 
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.avoidance import is_avoided
 from valkeyctl.dataplane.sentinel.model import Sentinel, majority
 from valkeyctl.dataplane.view import Condition, Status, join_truncated
 
@@ -50,11 +51,17 @@ class Placement:
         nodes: The node of each scheduled member.
         zones: The zone of each node whose zone is known.
         can_read_nodes: False if a zone had to be read from a Node object and RBAC forbade that.
+        avoided: The nodes to which no planned change may bring a primary.
     """
 
     nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
     zones: Mapping[str, str] = field(default_factory=dict[str, str])
     can_read_nodes: bool = True
+    avoided: frozenset[str] = frozenset()
+
+    def avoids(self, target: Member, primary: Member) -> bool:
+        """Return whether a switchover from `primary` to `target` would bring the role to an avoided node."""
+        return is_avoided(self.nodes.get(target, ""), self.nodes.get(primary, ""), self.avoided)
 
     @cached_property
     def spans_zones(self) -> bool:

@@ -15,13 +15,16 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.reconcile.plan import PlanBuilder
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, PlanBuilder, Steps
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import (
     DEFAULT_INFO_PERIOD_MS,
     DEFAULT_PRIORITY,
     FAST_INFO_PERIOD_MS,
     Sentinel,
+    SentinelSpec,
+    SentinelsView,
     majority,
 )
 from valkeyctl.dataplane.sentinel.state import SentinelState
@@ -63,6 +66,17 @@ def set_info_period(state: SentinelState, builder: PlanBuilder[Action], *, fast:
     for member in state.agreeing:
         if state.sentinels[member].info_period_ms == before:
             builder.add(SetInfoPeriod(member, after))
+
+
+def plan_defaults(spec: SentinelSpec, view: SentinelsView) -> Plan[Action]:
+    """Plan only the restoration of the priorities and the `INFO` interval, once the Sentinels agree on the primary."""
+    state = SentinelState(spec, view)
+    if state.failing_over or state.disagreeing:
+        return Steps((), (Wait(Member(0, 0), "the Sentinels have finished the switchover"),))
+    builder = PlanBuilder[Action]()
+    set_priorities(state, builder, None)
+    set_info_period(state, builder, fast=False)
+    return Steps(tuple(builder.actions), ()) if builder.actions else Done()
 
 
 def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Preference | None:

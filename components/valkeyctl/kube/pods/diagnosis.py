@@ -10,7 +10,7 @@ from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, Unreachable, UnreachableReason
 from valkeyctl.kube.api.objects import age_s
-from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, DATA_VOLUME, SENTINEL_CONTAINER, SERVER_CONTAINER
+from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods.state import (
     DATA_DAMAGED,
     NO_WORKLOAD_REASONS,
@@ -413,8 +413,8 @@ def _discard_advice(group: Sequence[PodState]) -> Iterator[str]:
     """Yield the command that replaces the volume of each Pod that cannot reach it, if another member has the data."""
     for state in [pod for pod in group if pod.data_on and _VOLUME_ELSEWHERE.search(pod.message)][:_NAMES_SHOWN]:
         yield (
-            f"if the volume of {state.pod} is permanently lost with its node, discard it with `kubectl -n "
-            f"{state.namespace} delete pvc/{DATA_VOLUME}-{state.pod} pod/{state.pod} {_NO_WAIT}`, and the member "
+            f"if the volume of {state.pod} is permanently lost with its node, discard it with `valkeyctl replace "
+            f"{state.pod.removesuffix(f'-{state.member}')} {state.pod} -n {state.namespace}`, and the member "
             f"resynchronizes from {state.data_on}"
         )
 

@@ -112,6 +112,13 @@ def describe_expansions(claims: Iterable[Claim]) -> str:
     return "; ".join(f"PVC {join_names(names, 3)}: {state}" for state, names in names_by_state.items())
 
 
+def successor_metadata(old: Claim) -> Object:
+    """Return the metadata of a PVC that replaces `old`: its labels, and the annotations that Pulumi has written."""
+    own = {key: value for key, value in old.annotations.items() if key.startswith(("valkeyctl/", "pulumi.com/"))}
+    own.pop(OUTDATED_ANNOTATION, None)
+    return {"name": old.name, "labels": dict(old.labels), "annotations": own}
+
+
 def create_claim(api: Api, namespace: str, metadata: Object, storage: Storage) -> None:
     """Create a PVC, unless one with its name exists."""
     manifest = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": storage.claim_spec()}

@@ -16,8 +16,8 @@ from enum import StrEnum
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.events import NORMAL, WARNING, record_event
 from valkeyctl.kube.api.objects import Object, path_of, timestamp
-from valkeyctl.kube.events import NORMAL, WARNING, record_event
 from valkeyctl.kube.labels import status_name
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 

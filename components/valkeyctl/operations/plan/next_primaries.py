@@ -12,7 +12,13 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.placement.spread import ShardRoles, spread
 from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.kube.pods.state import PodState, VolumeChange
-from valkeyctl.operations.plan.rollout_model import ObservedInstance, ObservedShard, Pods, SpreadOptions
+from valkeyctl.operations.plan.rollout_model import (
+    ObservedInstance,
+    ObservedShard,
+    Pods,
+    SpreadOptions,
+    is_on_avoided_node,
+)
 
 
 def choose_next_primaries(instance: ObservedInstance, pods: Pods, options: SpreadOptions) -> dict[int, Member]:
@@ -21,7 +27,7 @@ def choose_next_primaries(instance: ObservedInstance, pods: Pods, options: Sprea
     A primary whose Pod is up to date keeps its role. A shard without a known primary has no entry.
     """
     candidates = {
-        shard.index: _candidates(instance, pods, shard, shard.primary)
+        shard.index: _candidates(instance, pods, shard, shard.primary, options.avoided)
         for shard in instance.shards.values()
         if shard.primary is not None
     }
@@ -47,14 +53,18 @@ def predict_final_primaries(instance: ObservedInstance, pods: Pods, options: Spr
     return {index: Member(index, ordinal) for index, ordinal in final.items()}
 
 
-def _candidates(instance: ObservedInstance, pods: Pods, shard: ObservedShard, primary: Member) -> list[int]:
+def _candidates(
+    instance: ObservedInstance, pods: Pods, shard: ObservedShard, primary: Member, avoided: frozenset[str]
+) -> list[int]:
     """Return the ordinals of the members that could be the shard's next primary, the preferred one first."""
     is_outdated = primary in pods and pods[primary].needs_replacement
     replicas = [pod for pod in _promotable_pods(instance, pods, shard.index) if pod.member != primary]
     if not is_outdated or not replicas:
         return [primary.ordinal]
-    if shard.desired_primary is not None and shard.desired_primary != primary.ordinal:
+    excluded = {pod.member.ordinal for pod in replicas if is_on_avoided_node(pod.member, primary, pods, avoided)}
+    if shard.desired_primary is not None and shard.desired_primary not in (primary.ordinal, *excluded):
         return [shard.desired_primary]
+    replicas = [pod for pod in replicas if pod.member.ordinal not in excluded] or replicas
     ordinals = [pod.member.ordinal for pod in sorted(replicas, key=_preference)]
     # Pods get their first volumes in a fixed order, which takes several switchovers anyway (ADR 32).
     if pods[primary].volume_change is VolumeChange.ADD:

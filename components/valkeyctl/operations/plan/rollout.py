@@ -19,12 +19,14 @@ from dataclasses import dataclass
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.info import DiskProblem, minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import ClusterSpec, Member
+from valkeyctl.dataplane.placement.avoidance import describe_avoided
 from valkeyctl.dataplane.view import ClusterView, ObservedServer, Role
 from valkeyctl.kube.pods.state import OUT_OF_MEMORY, PodState, VolumeChange
 from valkeyctl.operations.plan.next_primaries import choose_next_primaries
 from valkeyctl.operations.plan.rollout_model import (
     Await,
     Finished,
+    Hold,
     ObservedInstance,
     ObservedShard,
     Pods,
@@ -34,6 +36,7 @@ from valkeyctl.operations.plan.rollout_model import (
     RolloutStep,
     SwitchPrimaries,
     copy_flaw,
+    is_on_avoided_node,
     is_replaceable,
 )
 from valkeyctl.operations.plan.waits import Waits, await_dns, old_members, wait_before
@@ -116,7 +119,7 @@ def _due_step(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -
         reason = f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
         return Await(pending.description or reason)
     batch = _next_batch(instance, pods, in_rollout_order(instance, pods, options), batch_size)
-    return refusal or _await_new_volumes(pods, batch) or _next_step(instance, pods, batch)
+    return refusal or _await_new_volumes(pods, batch) or _next_step(instance, pods, batch, options.spread.avoided)
 
 
 def _replace_meanwhile(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -> Replace | None:
@@ -186,7 +189,9 @@ def _await_new_volumes(pods: Pods, batch: Sequence[OutdatedShard]) -> Await | No
     return None
 
 
-def _next_step(instance: ObservedInstance, pods: Pods, batch: Sequence[OutdatedShard]) -> RolloutStep:
+def _next_step(
+    instance: ObservedInstance, pods: Pods, batch: Sequence[OutdatedShard], avoided: frozenset[str]
+) -> RolloutStep:
     """Return the next step for a healthy instance: replace the shards' replicas, then switch their primaries over.
 
     Only replicas are replaced together. They have no vote, so a batch of any size leaves the majority intact.
@@ -198,13 +203,14 @@ def _next_step(instance: ObservedInstance, pods: Pods, batch: Sequence[OutdatedS
     if replicas := _next_replicas(batch):
         return Replace(replicas)
     candidates = (_switchover_target(instance, entry) for entry in batch)
-    primaries = {
-        candidate.shard: candidate.ordinal
-        for candidate in candidates
-        if candidate is not None and copy_flaw(instance, pods, candidate) is None
-    }
-    if primaries:
+    good = [member for member in candidates if member is not None and copy_flaw(instance, pods, member) is None]
+    excluded = [one for one in good if is_on_avoided_node(one, instance.shards[one.shard].primary, pods, avoided)]
+    if primaries := {member.shard: member.ordinal for member in good if member not in excluded}:
         return SwitchPrimaries(primaries)
+    if excluded:
+        # This is no refusal, because a drain is about to move that replica.
+        cause = describe_avoided(excluded[0], pods[excluded[0]].node)
+        return Hold(f"waiting to switch over until the replica has moved, or its node is back in use: {cause}")
     return Await(f"no replica is eligible for a switchover from {first.primary or 'the primary'}")
 
 

@@ -12,6 +12,7 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.copies import Copy, Flaw, flaw_of
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.model import ClusterSpec, Member
+from valkeyctl.dataplane.placement.avoidance import is_avoided
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan
 from valkeyctl.dataplane.reconcile.steps import BaseStep
@@ -101,11 +102,13 @@ class SpreadOptions:
         axes: Those of `spread.primaries`, in order of priority, or () if the spec does not require an even spread.
         prefer_zero: Whether to prefer ordinal 0 among equally good spreads.
         zones: The zone of each Kubernetes node, for Pods without a zone label.
+        avoided: The nodes to which no switchover may bring a primary. This also applies to a replication group.
     """
 
     axes: tuple[str, ...] = ()
     prefer_zero: bool = False
     zones: Mapping[str, str] = field(default_factory=dict[str, str])
+    avoided: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -143,6 +146,12 @@ def awaits_lower_pod(pod: PodState, pods: Pods) -> bool:
     """Return whether the Pod cannot get a volume yet, because a Pod with a lower ordinal has none (ADR 32)."""
     lower = (other for member, other in pods.items() if member.shard == pod.member.shard and member < pod.member)
     return pod.volume_change is VolumeChange.ADD and any(other.volume_change is VolumeChange.ADD for other in lower)
+
+
+def is_on_avoided_node(member: Member, primary: Member | None, pods: Pods, avoided: Collection[str]) -> bool:
+    """Return whether a switchover from `primary` to `member` would bring the role to one of the `avoided` nodes."""
+    primary_node = pods[primary].node if primary is not None and primary in pods else ""
+    return member in pods and is_avoided(pods[member].node, primary_node, avoided)
 
 
 def is_replaceable(pod: PodState, pods: Pods) -> bool:
@@ -341,11 +350,16 @@ def serving_primary(spec: ReplicationSpec, view: ReplicationView) -> Member | No
 
 
 def group_switchover_candidate(
-    state: ReplicationState, primary: ServerView, desired: int | None = None, *, among: Collection[Member] | None = None
+    state: ReplicationState,
+    primary: ServerView,
+    desired: int | None = None,
+    *,
+    among: Collection[Member] | None = None,
+    avoided: Collection[str] = (),
 ) -> Member | None:
     """Return the eligible replica to promote, or None. Prefer the ordinal `desired`, and then the least lag.
 
-    `among` restricts the candidates.
+    `among` restricts the candidates, and `avoided` excludes those on these Kubernetes nodes.
     """
 
     def describe(node: ServerView) -> Candidate:
@@ -355,6 +369,7 @@ def group_switchover_candidate(
         node
         for member, node in state.nodes.items()
         if (among is None or member in among) and node is not primary and state.can_switch_over_to(node, primary)
+        if not is_avoided(node.endpoint.node_name, primary.endpoint.node_name, avoided)
     ]
     best = switchover_target(eligible, describe, primary_offset=primary.history.offset)
     return best.member if best else None

@@ -9,7 +9,8 @@ from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
 from valkeyctl.dataplane.model import Member, join_names, pluralize, pod_name
-from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.operation import SILENT, Operation
+from valkeyctl.dataplane.placement.avoidance import AVOIDANCE_REMEDY, describe_avoided, is_avoided
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, PlanLine, Steps, lines_of
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.conditions import GroupReport
@@ -24,6 +25,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, SecretMissingError
 from valkeyctl.kube.endpointslices import ensure_endpoints, write_endpoints, write_slice
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
+from valkeyctl.kube.pods.avoided import read_avoided_nodes
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, read_pod_states
@@ -45,7 +47,7 @@ from valkeyctl.kube.replication import (
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
 from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.props import GroupInputs, Props, SwitchoverSpec, endpoint_outputs
-from valkeyctl.operations.inputs.session import ReplicationSession, kube_client, open_session
+from valkeyctl.operations.inputs.session import API_RETRY_S, ReplicationSession, kube_client, open_session
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.live_instance import recorded_sentinels
 from valkeyctl.operations.observe.watched import WatchedSentinels
@@ -63,6 +65,7 @@ from valkeyctl.operations.steps.pods.watch import check_overloaded
 from valkeyctl.operations.steps.pods.zones import are_zone_hints_outdated, changed_zone_hints, zone_hints_warning
 from valkeyctl.operations.steps.primary.lease import vacate_stale_lease, vacate_unused_lease
 from valkeyctl.operations.steps.primary.mode import open_strategy
+from valkeyctl.operations.steps.primary.placement import postponed_pin_warning
 from valkeyctl.operations.steps.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.steps.primary.switchover import (
     SWITCHOVER_TIMEOUT_S,
@@ -159,7 +162,7 @@ class ReplicationTopology(Topology):
         request = pending_switchover(self.desired, status) if status and status.finished else None
         started = status.started_switchover if status else None
         try:
-            target = desired_primary(self.desired, request, started, observed.spec, observed.view)
+            target = allowed_primary(self.desired, request, started, observed.spec, observed.view)
         except BlockedError:
             return None
         return None if target is None else target.ordinal
@@ -294,6 +297,43 @@ def desired_primary(
             remedy="Set `replicas` to at least 1, and wait until a replica is in sync.",
         )
     return candidate
+
+
+def allowed_primary(
+    desired: GroupInputs,
+    request: SwitchoverSpec | None,
+    started: StartedSwitchover | None,
+    spec: ReplicationSpec,
+    view: ReplicationView,
+    *,
+    operation: Operation = SILENT,
+) -> Member | None:
+    """Return `desired_primary`, unless that would bring the role to a cordoned node or to one in an override.
+
+    A pin then waits for a later update, with a warning to `operation`. Raises BlockedError if a request cannot be
+    met, or KubeError.
+    """
+    target = desired_primary(desired, request, started, spec, view)
+    state = ReplicationState(spec, view)
+    primary = decide_primary(state).primary
+    if target is None or primary is None or target == primary.member or target not in view.endpoints:
+        return target
+    avoided = read_avoided_nodes(kube_client(desired.ref, retry_s=API_RETRY_S), desired.namespace, desired.instance)
+    node = view.endpoints[target].node_name
+    if not is_avoided(node, primary.endpoint.node_name, avoided):
+        return target
+    if request is None or desired.replication.primary_ordinal is not None:
+        operation.warn(postponed_pin_warning(target, node))
+        return None
+    among = state.nodes.keys() - desired.extra_members
+    if request.to is None and (other := group_switchover_candidate(state, primary, among=among, avoided=avoided)):
+        return other
+    raise BlockedError(
+        f"cannot switch over from {primary.member}",
+        where=desired.instance,
+        cause=describe_avoided(target, node),
+        remedy=f"{AVOIDANCE_REMEDY} Alternatively, remove `switchover`.",
+    )
 
 
 def has_moved(request: SwitchoverSpec, started: StartedSwitchover | None, primary: Member | None) -> bool:
@@ -611,7 +651,7 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
         primary = serving_primary(spec, view)
         # The first update performs no switchover, because it chooses the initial primary itself.
         due = request if self._context.finished else None
-        target = desired_primary(self._desired, due, self._loop.started_switchover, spec, view)
+        target = allowed_primary(self._desired, due, self._loop.started_switchover, spec, view, operation=self)
         if target is None or primary is None or target == primary:
             self._record_switchover(request)
             return

@@ -138,6 +138,12 @@ class LeaseFailover(FailoverMode):
         for a full sync, still counts as one while its fence is armed.
         After a failure, it remains the primary until `prepare_shutdown`, so that no replica takes over too early.
         """
+        outcome = self._await_switchover(request)
+        if request.server_stays:  # Otherwise it would give up the role again if it regained that before the deadline.
+            self._controller.switchover_deadline = -math.inf
+        return outcome
+
+    def _await_switchover(self, request: SwitchoverRequest) -> str:
         began_at = time.monotonic()
         was_primary = False
         for _ in Poll("the switchover", request.deadline + MAX_OVERTIME_S - began_at, BUSY_INTERVAL_S / 2):

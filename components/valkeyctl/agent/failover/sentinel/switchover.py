@@ -1,7 +1,7 @@
 """The switchover that an agent starts in the Sentinel failover mode."""
 
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 
 from valkeyctl.agent.failover.base import FailoverMode
@@ -15,6 +15,7 @@ from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile import loop
+from valkeyctl.dataplane.sentinel.switchover import plan_defaults
 from valkeyctl.kube.records.desired_state import read_desired_state
 
 
@@ -22,6 +23,7 @@ class SentinelSwitchover(GroupSwitchover, Operation):
     """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
 
     _MIN_ATTEMPT_S = _API_TIMEOUT_S = 1.0
+    _CLEANUP_S = 5.0
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, mode: FailoverMode, sentinels: SentinelSet) -> None:
         super().__init__(local, group)
@@ -55,7 +57,12 @@ class SentinelSwitchover(GroupSwitchover, Operation):
             spec = replace(work.spec, requested_primary=target)
             work = replace(work, spec=spec, routing=group.routing, is_urgent=request.is_urgent)
             with closing(work):
-                loop.run(work, deadline_s=request.deadline - time.monotonic(), operation=self)
+                try:
+                    loop.run(work, deadline_s=request.deadline - time.monotonic(), operation=self)
+                finally:
+                    if request.server_stays:
+                        with suppress(ValkeyctlError):  # The agents reset what remains, half a minute later.
+                            loop.run(replace(work, planner=plan_defaults), deadline_s=self._CLEANUP_S)
 
     def check_interrupted(self) -> None:
         """End the reconcile once the server has stopped, or is a replica and the Sentinels report its successor."""

@@ -17,6 +17,11 @@ RESPONSE_TIMEOUT_S = 20.0
 """Seconds for the agent to start and finish a switchover."""
 
 
+def server_time(server: PooledServer) -> float:
+    """Return the Unix time on a server's clock, which its agent shares. Raises as `Server.call`."""
+    return int(parse_info(server.call(("INFO", "server"))[0])["server_time_usec"]) / 1e6
+
+
 @dataclass
 class SwitchoverDelegate:
     """The sender of the switchovers of one operation to the agents in `namespace`."""
@@ -36,8 +41,7 @@ class SwitchoverDelegate:
         password = primary.pool.credentials.password
         if password is None or pod in self._unresponsive_pods:
             return False
-        issued_at = int(parse_info(primary.call(("INFO", "server"))[0])["server_time_usec"]) / 1e6
-        body = Delegation(planned, issued_at).signed(password.encode())
+        body = Delegation(planned, server_time(primary)).signed(password.encode())
         try:
             tunnel = open_tunnel(self.api, self.namespace, pod, AGENT_PORT, TIMEOUT_S)
         except OSError:

@@ -24,6 +24,7 @@ from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
 from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.dataplane.wait import POLL_S, Poll
+from valkeyctl.kube.pods.avoided import read_avoided_nodes
 from valkeyctl.operations.inputs.session import ClusterSession
 from valkeyctl.operations.plan.rollout import plan_rollout
 from valkeyctl.operations.plan.rollout_model import (
@@ -117,6 +118,10 @@ class Rollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseStep](ABC
         if are_copies_in_sync and (reason := self._pending_failover()):
             waits = replace(waits, failover=Hold(reason))
         step = plan_rollout(instance, pods, self._options, waits)
+        if isinstance(step, SwitchPrimaries):  # Only this step depends on the nodes, so only now are they read.
+            avoided = read_avoided_nodes(replacer.api, replacer.ref.namespace, replacer.ref.instance)
+            options = replace(self._options, spread=replace(self._options.spread, avoided=avoided))
+            step = plan_rollout(instance, pods, options, waits)
         if isinstance(step, Hold):
             replacer.canary.record_hold(step)
             replacer.operation.progress(step.reason)

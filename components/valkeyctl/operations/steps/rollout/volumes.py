@@ -13,7 +13,6 @@ from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import with_added
-from valkeyctl.kube.labels import OUTDATED_ANNOTATION
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.pods.volumes import (
     Claim,
@@ -21,11 +20,9 @@ from valkeyctl.kube.pods.volumes import (
     read_claims,
     retain_volume,
     set_claim_template,
+    successor_metadata,
 )
 from valkeyctl.operations.observe.volumes import VolumeTracker, sized_for
-
-#: The prefixes of the annotations that Pulumi writes on a PVC. The others describe its binding.
-_OWN_ANNOTATIONS = ("valkeyctl/", "pulumi.com/")
 
 
 @dataclass
@@ -46,9 +43,7 @@ class VolumeReplacer(VolumeTracker):
         namespace = self.discovery.namespace
         claims = read_claims(api, namespace)
         for name, old in list(self._deleted.items()):
-            kept = {key: value for key, value in old.annotations.items() if key.startswith(_OWN_ANNOTATIONS)}
-            kept.pop(OUTDATED_ANNOTATION, None)
-            metadata = with_added({"name": name, "labels": dict(old.labels), "annotations": kept}, api.added_metadata)
+            metadata = with_added(successor_metadata(old), api.added_metadata)
             if (new := claims.get(name)) is not None and new.uid != old.uid:
                 api.merge(new.path, {"metadata": metadata})
                 del self._deleted[name]

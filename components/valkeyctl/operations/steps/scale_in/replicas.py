@@ -10,6 +10,7 @@ from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.placement.avoidance import AVOIDANCE_REMEDY, describe_avoided
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.election import decide_primary
@@ -18,6 +19,7 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
+from valkeyctl.kube.pods.avoided import read_avoided_nodes
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.state import read_failover_modes, read_pod_states
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
@@ -99,7 +101,8 @@ def _preview_group_switchover(ref: InstanceRef, *, keep: int) -> list[str]:
     state = ReplicationState(observed.spec, observed.view)
     if (primary := _departing_primary(state, keep)) is None:
         return []
-    target = group_switchover_candidate(state, primary, among=state.spec.members[:keep])
+    avoided = read_avoided_nodes(group.api, ref.namespace, ref.instance)
+    target = group_switchover_candidate(state, primary, among=state.spec.members[:keep], avoided=avoided)
     return [describe_switchover(primary.member, target)]
 
 
@@ -178,6 +181,7 @@ def _move_cluster_primaries(cluster: LiveInstance, keep: int, operation: Operati
     leaving = leaving_primaries(cluster.spec, cluster.observe(), keep=keep)
     remaining = [Member(primary.member.shard, ordinal) for primary in leaving for ordinal in range(keep)]
     DnsExpiry(Deadline.after(SCALE_IN_TIMEOUT_S)).wait(cluster.discovery, remaining, operation)
+    avoided = read_avoided_nodes(cluster.api, cluster.discovery.namespace, cluster.spec.instance) if leaving else ()
     reconcile_cluster(
         cluster.spec,
         cluster.discovery,
@@ -185,7 +189,7 @@ def _move_cluster_primaries(cluster: LiveInstance, keep: int, operation: Operati
         # Switchovers run sequentially, and after a rollout every shard may need one.
         deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(leaving) - 1) * EXTRA_SWITCHOVER_S,
         operation=operation,
-        planner=lambda spec, view: plan_scale_in(spec, view, keep=keep),
+        planner=lambda spec, view: plan_scale_in(spec, view, keep=keep, avoided=avoided),
     )
 
 
@@ -203,10 +207,19 @@ def _move_group_primary(group: LiveGroup, keep: int, operation: Operation) -> Me
         agent_modes = read_failover_modes(group.discovery)
         remaining = group.spec.members[:keep]
         eligible = [member for member in remaining if agent_modes.get(member) == agent_modes.get(primary.member)]
-        target = group_switchover_candidate(state, primary, among=eligible)
-        if target is None:
+        best = group_switchover_candidate(state, primary, among=eligible)
+        if best is None:
             cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
             raise _scale_in_blocked(group.ref, keep - 1, cause)
+        avoided = read_avoided_nodes(group.api, group.ref.namespace, group.ref.instance)
+        target = group_switchover_candidate(state, primary, among=eligible, avoided=avoided)
+        if target is None:
+            raise BlockedError(
+                f"cannot move the primary off the departing Pod of {primary.member}, so no replica was removed",
+                where=group.ref.instance,
+                cause=describe_avoided(best, state.nodes[best].endpoint.node_name),
+                remedy=f"{AVOIDANCE_REMEDY} Then run `pulumi up` again.",
+            )
         _group_loop(group, mode, operation).switch_over(target, primary.member)
         return target
 

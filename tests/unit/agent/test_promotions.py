@@ -10,7 +10,7 @@ from tests.unit.agent.fakes import fake_local, make_environment
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent import history
 from valkeyctl.agent.failover.base import link_silence_s
-from valkeyctl.agent.failover.promotions import PromotionRecorder
+from valkeyctl.agent.recovery.promotions import PromotionRecorder
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect

@@ -10,8 +10,8 @@ from dataclasses import replace
 
 from valkeyctl.agent import history
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.metrics.promotions import CountedPromotion, PromotionCounter, Silence
 from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.recovery.promotion_counter import CountedPromotion, PromotionCounter, Silence
 from valkeyctl.agent.server.client import MalformedReplyError, replication_info
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.errors import ValkeyctlError
