@@ -1,9 +1,11 @@
 """The faults and spec changes of a campaign. Each affects all three instances at the same time."""
 
+import json
 import os
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack, closing, suppress
+from datetime import UTC, datetime
 
 from dev.local.cluster import faults
 from dev.local.cluster.cluster import current
@@ -14,6 +16,7 @@ from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, NODE_FAULTS, REPL
 from tests.e2e.chaos.two_nodes import TwoNodes
 from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
+from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.pod_processes import AGENT, SERVER
 from tests.e2e.journeys.steps import delete_pods, kill_update
 from valkeyctl.dataplane.wait import Poll
@@ -194,6 +197,51 @@ class Actions:
         kill_update(self._stack, lambda mark: "replaced Pod" in mark)
         self._up()
         assert before.isdisjoint(self._instances.server_uids()), "the rollout skipped a Pod"
+
+    def cli_switchover(self) -> None:
+        """Move the primary roles with `valkeyctl`. The promoted members' agents must record that."""
+        started = datetime.now(UTC)
+        targets = self._instances.replicas_of(self._outcome.step.shard)
+        for name, target in targets.items():
+            self._valkeyctl("switchover", name, "--to", target)
+            assert probe.command(self._kube, self._namespace, target, "ROLE").startswith("master"), target
+        for name, target in targets.items():
+            self._await_switchover_entry(name, target, started)
+
+    def replace(self) -> None:
+        """Replace the primaries with their volumes. The command must switch over first."""
+        for name, pod in self._victims.items():
+            before = self._instances.servers(name)[pod]["metadata"]["uid"]
+            self._valkeyctl("replace", name, pod, "--timeout", f"{RECOVERY_TIMEOUT_S}s")
+            assert self._instances.servers(name)[pod]["metadata"]["uid"] != before, f"{pod} was not replaced"
+
+    def hold(self) -> None:
+        """Delete the primaries' Pods during a hold, which must not keep them from switching over."""
+        for name in INSTANCES:
+            self._valkeyctl("hold", name, "--for", "1h")
+            self._undo.callback(self._valkeyctl, "override", "end", name, "hold")
+        delete_pods(self._kube, self._namespace, self._victims.values())
+        self._hold(5)
+
+    def config_set(self) -> None:
+        """Override a directive on all members, and end the override. The value differs from those of `settings`."""
+        value = f"100{self._token}"
+        for name in INSTANCES:
+            self._valkeyctl("config", "set", name, "slowlog-max-len", value, "--for", "1h")
+            self._undo.callback(self._valkeyctl, "override", "end", name, "slowlog-max-len")
+            for pod in self._instances.servers(name):
+                assert value in probe.command(self._kube, self._namespace, pod, "CONFIG GET slowlog-max-len").split()
+
+    def _valkeyctl(self, *arguments: str) -> None:
+        self._stack.valkeyctl(*arguments, "--yes", "--namespace", self._namespace, timeout_s=ROLLOUT_TIMEOUT_S)
+
+    def _await_switchover_entry(self, instance: str, target: str, since: datetime) -> None:
+        def is_recorded() -> bool:
+            entries = json.loads(self._stack.valkeyctl("history", instance, "--namespace", self._namespace, "--json"))
+            recent = (entry for entry in entries if datetime.fromisoformat(entry["time"]) >= since)
+            return ("Switchover", target) in ((entry["kind"], entry["newPrimary"]) for entry in recent)
+
+        eventually(f"the history has the promotion of {target}", is_recorded, timeout_s=RESUME_TIMEOUT_S)
 
     def _up(self) -> None:
         self._stack.up(timeout_s=ROLLOUT_TIMEOUT_S)

@@ -9,17 +9,18 @@ from enum import StrEnum
 from itertools import pairwise
 from typing import NamedTuple
 
-from tests.e2e.chaos.plan import FAILOVER, INSTANCES, REPLICA, SPEC_CHANGES, Action, Pair, Step
+from tests.e2e.chaos.plan import COMMANDS, FAILOVER, INSTANCES, REPLICA, SPEC_CHANGES, Action, Pair, Step
 
 LOSSLESS = {
     *SPEC_CHANGES,
+    *COMMANDS,
     Action.DELETE_POD,
     Action.DRAIN,
     Action.API_OUTAGE,
     Action.DNS_OUTAGE,
     Action.MEMORY_PRESSURE,
 }
-UNINTERRUPTED = {Action.SETTINGS, Action.API_OUTAGE}
+UNINTERRUPTED = {Action.SETTINGS, Action.CONFIG_SET, Action.API_OUTAGE}
 #: The longest write gaps that pass. They allow for a busy machine; `dev/bench/` measures the real ones.
 RESUME_TIMEOUT_S, UNINTERRUPTED_TIMEOUT_S = 60, 10
 #: The longest write gap that passes in a pair of a degraded condition and a routine event, or on two nodes.

@@ -14,7 +14,7 @@ INSTANCES = CLUSTER, FAILOVER, REPLICA = "cluster", "failover", "replica"
 
 
 class Action(StrEnum):
-    """A fault or a spec change. The method of `Actions` with the same name performs it."""
+    """A fault, a spec change or a command of `valkeyctl`. The method of `Actions` with the same name performs it."""
 
     KILL_SERVER = "kill-server"
     KILL_AGENT = "kill-agent"
@@ -35,10 +35,15 @@ class Action(StrEnum):
     SCALE = "scale"
     KILLED_SCALE = "killed-scale"
     KILLED_ROLLOUT = "killed-rollout"
+    CLI_SWITCHOVER = "cli-switchover"
+    REPLACE = "replace"
+    HOLD = "hold"
+    CONFIG_SET = "config-set"
 
 
 NODE_FAULTS = {Action.POWER_LOSS, Action.FREEZE_NODE, Action.ISOLATE_NODE, Action.PARTITION_PODS}
 SPEC_CHANGES = {Action.SETTINGS, Action.SWITCHOVER, Action.SCALE, Action.KILLED_SCALE, Action.KILLED_ROLLOUT}
+COMMANDS = {Action.CLI_SWITCHOVER, Action.REPLACE, Action.HOLD, Action.CONFIG_SET}
 
 
 class Condition(StrEnum):
@@ -139,7 +144,12 @@ def steps_of(seed: int) -> list[Step]:
     """Return every action once, in an order and with targets that depend only on `seed`."""
     random = Random(seed)  # noqa: S311 - must be reproducible
     # Of all methods, only `random` is guaranteed to give the same sequence in every Python version.
-    return [Step(action, int(6 * random.random())) for action in sorted(Action, key=lambda _: random.random())]
+    steps: list[Step] = []
+    # The commands go last, so that they do not change the steps of the seeds that were recorded without them.
+    for is_command in (False, True):
+        actions = sorted((one for one in Action if (one in COMMANDS) == is_command), key=lambda _: random.random())
+        steps += [Step(action, int(6 * random.random())) for action in actions]
+    return steps
 
 
 def replay_of(seed: int, steps: Sequence[Step], count: int) -> Sequence[Step]:

@@ -1,7 +1,7 @@
 """An SVG picture of a history: the steps from left to right, with the write gaps and lost writes of each instance."""
 
 from tests.e2e.chaos.history import History
-from tests.e2e.chaos.plan import INSTANCES, SPEC_CHANGES
+from tests.e2e.chaos.plan import COMMANDS, INSTANCES, SPEC_CHANGES
 
 WIDTH, LEFT, RIGHT, TOP, LANE = 1000, 70, 60, 170, 56
 BOTTOM = TOP + LANE * len(INSTANCES)
@@ -27,7 +27,9 @@ def render(history: History, title: str) -> str:
     shapes, labels = [_box(0, WIDTH, 0, BOTTOM + 60, "white")], [_text(10, 22, title, more='font-size="15"')]
     for outcome in history.outcomes:
         left, action = x(outcome.started_s), outcome.step.action
-        shapes.append(_box(left, x(outcome.healed_s), TOP, BOTTOM - TOP, CHANGE if action in SPEC_CHANGES else FAULT))
+        shapes.append(
+            _box(left, x(outcome.healed_s), TOP, BOTTOM - TOP, CHANGE if action in SPEC_CHANGES | COMMANDS else FAULT)
+        )
         color = VIOLATION if any(history.violations(outcome)) else GAP
         labels.append(_text(left + 6, TOP - 4, str(action), color, f'transform="rotate(-60 {left + 6:.0f} {TOP - 4})"'))
         for name, y in lanes.items():
