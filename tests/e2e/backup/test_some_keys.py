@@ -33,6 +33,15 @@ def backup(stack: Stack, command: str, instance: str, *options: str) -> dict[str
     return json.loads(stack.valkeyctl("backup", command, instance, "-n", stack.namespace, "--json", *options))
 
 
+def test_members_share_a_hash_seed_that_is_only_in_the_secret(stack: Stack, kube: Kube) -> None:
+    """It runs first, because the search for leaks cannot enter the Pod of a finished Job."""
+    secret = leaks.secret_of(kube, stack.namespace, "orders-system", HASH_SEED_KEY)
+    seed = sha256(secret.encode()).hexdigest()
+    for pod in ("orders-s0-0", "orders-s0-1"):
+        assert seed in probe.command(kube, stack.namespace, pod, "CONFIG GET hash-seed")
+    assert leaks.leaks(kube, stack, stack.namespace, [secret, seed]) == []
+
+
 @pytest.mark.parametrize("instance", SPECS)
 def test_deleted_keys_come_back(stack: Stack, kube: Kube, instance: str) -> None:
     with dataset.primaries(kube, stack.namespace, instance) as servers:
@@ -56,11 +65,3 @@ def test_job_from_kubectl_is_on_demand_and_its_backup_can_be_deleted(stack: Stac
     stack.valkeyctl("backup", "delete", "cache", newest["name"], "-n", stack.namespace, "--yes")
     status = kube.get("configmaps", stack.namespace, "cache-backup-status") or {}
     assert json.loads(status["data"]["lastBackup"])["name"] == previous["name"]
-
-
-def test_members_share_a_hash_seed_that_is_only_in_the_secret(stack: Stack, kube: Kube) -> None:
-    secret = leaks.secret_of(kube, stack.namespace, "orders-system", HASH_SEED_KEY)
-    seed = sha256(secret.encode()).hexdigest()
-    for pod in ("orders-s0-0", "orders-s0-1"):
-        assert seed in probe.command(kube, stack.namespace, pod, "CONFIG GET hash-seed")
-    assert leaks.leaks(kube, stack, stack.namespace, [secret, seed]) == []
