@@ -279,7 +279,7 @@ def test_standby_follows_failovers_and_keeps_its_data_when_the_source_is_lost() 
 
         east.entrance.is_cut = True
         east.pods.restart_all(empty=[FIRST, SECOND])
-        east.promote(consent=code(Loss.FORCED_PROMOTION))
+        east.promote(consent=code(Loss.LOST_DATA))
         east.write("after the loss")
         # The member that restarts has no history of its own to compare with the source's.
         west.pods.kill_pod(FIRST)

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.xdist_group("reverts")
 STORE = {"maxmemory-policy": "volatile-lru"}
 BACKUP = {"schedule": "never", "destination": {"pvc": {"size": "64Mi"}}}
 FILL = "for i = 1, 3000 do redis.call('SET', 'ttl:' .. i, string.rep('x', 4000), 'EX', 3600) end"
-KEYS = range(200)
+KEYS = list(range(200))
 
 
 @pytest.fixture(scope="module")
@@ -32,13 +32,13 @@ def store(module_sandbox: Sandbox) -> ReplicationGroup:
 
 
 def test_volume_without_an_aof_keeps_the_data(store: ReplicationGroup) -> None:
-    store.client.write(store.rw, 100)
+    store.client.write(store.endpoints[0], 100)
     store.stack.merge(store.name, config={**STORE, "appendonly": False}, backup=None)
     store.stack.up()
-    store.client.write(store.rw, 100, first=100)  # The AOF that stays on the volume lacks these.
+    store.client.write(store.endpoints[0], 100, first=100)  # The AOF that stays on the volume lacks these.
     store.delete([store.pod(0)])
     store.healed()
-    assert store.client.lost(store.rw, KEYS) == []
+    assert store.client.lost(store.endpoints[0], KEYS) == []
 
 
 def test_each_loss_needs_its_code_which_the_update_uses_up(store: ReplicationGroup) -> None:
@@ -54,4 +54,6 @@ def test_each_loss_needs_its_code_which_the_update_uses_up(store: ReplicationGro
 
     store.delete([store.pod(0)])
     store.healed()
-    assert store.client.lost(store.rw, KEYS) == [], "the server has loaded the AOF from before `appendonly: false`"
+    assert store.client.lost(store.endpoints[0], KEYS) == [], (
+        "the server has loaded the AOF from before `appendonly: false`"
+    )
