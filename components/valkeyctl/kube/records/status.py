@@ -409,7 +409,7 @@ def write_source(api: Api, namespace: str, instance: str, record: SourceRecord |
 
 
 def write_load_requirements(api: Api, namespace: str, instance: str, requirements: LoadRequirements) -> None:
-    """Record the databases and modules that the data may use. Idempotent. Raises like `write_last_backup`."""
+    """Record the databases, modules and memory that the data may use. Idempotent. Raises like `write_last_backup`."""
     api.merge(_path(namespace, instance), {"data": {"loadRequirements": _json(requirements)}})
 
 

@@ -360,7 +360,7 @@ def _prepare(desired: AssignmentInputs, context: UpdateContext) -> None:
 def _finish(desired: AssignmentInputs, context: UpdateContext) -> None:
     """Record that the update is complete, and give up the previous passwords and node ports."""
     secret_switch.finish(desired, context.api, context.engine)
-    settings = (desired.settings or {}).get("restart", {})
+    settings = {**(desired.settings or {}).get("restart", {}), **desired.live_settings}
     requirements = LoadRequirements.of(settings, desired.modules, cluster=desired.architecture == CLUSTER)
     write_load_requirements(context.api, desired.namespace, desired.instance, requirements)
     remove_ended_overrides(desired, context.discovery, context.engine)

@@ -66,7 +66,9 @@ class Reduction:
 def requirements_of(inputs: PreflightInputs) -> LoadRequirements:
     """Return what the servers of these inputs provide. Pure."""
     settings = inputs.start.settings if inputs.start else {}
-    return LoadRequirements.of(settings, inputs.modules, cluster=not inputs.is_replication_group)
+    return LoadRequirements.of(
+        {**settings, **inputs.live_settings}, inputs.modules, cluster=not inputs.is_replication_group
+    )
 
 
 def find_reduction(change: Change) -> Reduction | None:

@@ -11,21 +11,19 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
     stays_cache,
 )
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.directives.eviction import DEFAULT_POLICY, MAXMEMORY_POLICY
+from valkeyctl.dataplane.directives.eviction import DEFAULT_POLICY, MAXMEMORY_POLICY, tightens
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.operations.inputs.change import Change, PreflightInputs
+from valkeyctl.operations.inputs.change import Change, PreflightInputs, last_status
 from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.observe.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.observe.live_instance import find_instance
 from valkeyctl.operations.observe.servers import read_servers
 
 _NOT_CHECKED = "lower the memory without checking that the data fits: "
-#: The prefixes of the policies that evict, in the order of how many keys they may choose from.
-_EVICTION_SCOPES = {"volatile": 1, "allkeys": 2}
 #: The part of `maxmemory` from which a server counts as full. Its buffers count against that limit too.
 _FULL_RATIO = 0.95
 
@@ -66,6 +64,7 @@ def check_lower_memory(change: Change) -> None:
     if an instance that is no cache may evict keys without consent.
     """
     if change.is_new and not change.running:
+        _check_retained_data(change)
         return
     old = _memory_spec(change.old)
     new = _memory_spec(change.as_pause)
@@ -83,6 +82,19 @@ def check_lower_memory(change: Change) -> None:
         change.engine.log_planned(_NOT_CHECKED + measured.problem, warn=True)
 
 
+def _check_retained_data(change: Change) -> None:
+    """Require consent if a new instance may evict keys that it loads from the volumes of a destroyed one."""
+    if not any(claim in change.found for claim in change.new.claims):
+        return
+    recorded = last_status(change.new).load_requirements
+    if recorded is None or not recorded.policy:
+        return
+    old = MemorySpec(limit=None, maxmemory=recorded.maxmemory or None, policy=recorded.policy)
+    measured = Measurement(problem="the data is only on retained volumes, where it cannot be measured")
+    if eviction := describe_unwanted_eviction(old, _memory_spec(change.new), measured):
+        _require_consent(change, eviction)
+
+
 def _require_consent(change: Change, eviction: str) -> None:
     consent = change.consent_to(Loss.EVICTION, change.new.eviction_subject)
     if not consent.is_given:
@@ -96,8 +108,7 @@ def _require_consent(change: Change, eviction: str) -> None:
 
 def _evicts_more(policy_before: str, policy_after: str) -> bool:
     """Return whether `policy_after` can evict keys that `policy_before` keeps."""
-    before, after = (_EVICTION_SCOPES.get(policy.partition("-")[0], 0) for policy in (policy_before, policy_after))
-    return after > before
+    return tightens(MAXMEMORY_POLICY, policy_before, policy_after)
 
 
 def describe_unwanted_eviction(old: MemorySpec, new: MemorySpec, measured: Measurement) -> str:

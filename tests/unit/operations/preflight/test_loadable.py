@@ -37,7 +37,7 @@ def inputs(fake: FakeApi, databases: int = 32, **more: Any) -> dict[str, Any]:
 @pytest.fixture(params=["paused", "destroyed"])
 def olds(fake: FakeApi, request: pytest.FixtureRequest) -> dict[str, Any]:
     """Create a formed instance that has a PVC but no Pod, and return its previous inputs."""
-    requirements = json.dumps({"databases": 32, "modules": [JSON]})
+    requirements = json.dumps({"databases": 32, "modules": [JSON], "maxmemory": 2**28, "policy": "volatile-lru"})
     fake.put(STATUS, owned(OWNER, data={"formed": "true", "serverVersion": "9.1.2", "loadRequirements": requirements}))
     claim = owned(OWNER, spec={"resources": {"requests": {"storage": "1Gi"}}})
     claim["metadata"]["annotations"][RECLAIM_ANNOTATION] = "Retain"
@@ -47,6 +47,19 @@ def olds(fake: FakeApi, request: pytest.FixtureRequest) -> dict[str, Any]:
     save_retained_state(connect(fake.kubeconfig, None), "valkey", "sessions", OWNER, [CLAIM])
     fake.remove(STATUS)
     return {}
+
+
+@pytest.mark.parametrize("olds", ["destroyed"], indirect=True)
+def test_less_memory_for_retained_data_needs_consent_to_evict(fake: FakeApi, olds: dict[str, Any]) -> None:
+    def with_memory(maxmemory: int, policy: str = "volatile-lru", **more: Any) -> dict[str, Any]:
+        return inputs(fake, settings={"maxmemory": str(maxmemory), "maxmemory-policy": policy}, **more)
+
+    refusal = refusals(olds, with_memory(2**27))
+    assert "retained volumes" in refusal
+    code = refusal.partition("allowDataLoss: ")[2].partition("`")[0]
+    assert refusals(olds, with_memory(2**27, consent=code)) == ""
+    assert refusals(olds, with_memory(2**28)) == ""
+    assert refusals(olds, with_memory(2**27, "noeviction")) == ""
 
 
 def test_data_on_volumes_keeps_its_databases_modules_and_version(fake: FakeApi, olds: dict[str, Any]) -> None:
