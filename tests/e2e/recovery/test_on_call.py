@@ -1,6 +1,7 @@
 """An incident on one instance of each topology, handled with nothing but the documented Role for on-call."""
 
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +12,7 @@ from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.program import PulumiError
 from tests.e2e.harness.rbac import ON_CALL, write_deployer_kubeconfig
 from tests.e2e.harness.sandbox import tiny
+from valkeyctl.agent.config.sync import CHECK_S
 from valkeyctl.dataplane.memory_budget import MIB
 from valkeyctl.kube.labels import OVERRIDES_KEY
 
@@ -111,25 +113,37 @@ def test_expiry_that_would_evict_keys_waits(stack, kube, on_call):
     assert values(stack, kube, FAILOVER, "maxmemory") == {RAISED}
 
 
-def test_hold_refuses_an_update_and_the_preview_shows_all_overrides(stack, on_call):
+def test_hold_keeps_manual_changes_and_refuses_an_update(stack, kube, on_call):
     each(lambda name: on_call(f"hold {name} --for 1h --reason slots --yes"))
+    for name in INSTANCES:
+        probe.command(kube, stack.namespace, f"{name}-s0-1", "CONFIG SET rdbcompression yes")
+    changed_at = time.monotonic()
     assert overrides(on_call) == {name: ["maxmemory", "hold"] for name in INSTANCES}
     stack.merge(CLUSTER, config={**CACHE, "hz": 20})
     output = stack.run("preview", "--refresh=false", expect=-1).output
     assert "cannot update an instance that is on hold" in output
     assert f"by system:serviceaccount:{stack.namespace}:{ON_CALL}: import" in output
+
+    def compression():
+        return [values(stack, kube, name, "rdbcompression") for name in INSTANCES]
+
+    time.sleep(max(0, changed_at + 3 * CHECK_S - time.monotonic()))  # A revert takes two checks.
+    assert compression() == [{"yes", "no"}] * len(INSTANCES)
     each(lambda name: on_call(f"override end {name} hold --yes"))
+    eventually("the agents revert", lambda: compression() == [{"no"}] * len(INSTANCES), timeout_s=TIMEOUT_S)
 
 
 def test_drift_check_fails_and_up_keeps_or_adopts_a_setting(stack, kube, on_call):
     assert "no changes were expected" in stack.run(*DRIFT_CHECK, expect=-1).output
+    stack.merge(FAILOVER, config={**CACHE, "maxmemory": "10mb"})
+    assert "conflicts with an override" in stack.run("preview", "--refresh=false", expect=-1).output
     stack.merge(FAILOVER, config={**CACHE, "maxmemory": "30mb"})
     stack.up("--refresh=false")
     assert overrides(on_call) == {CLUSTER: ["maxmemory"], FAILOVER: [], REPLICA: ["maxmemory"]}
     assert OVERRIDES_KEY not in kube.get("configmaps", stack.namespace, f"{FAILOVER}-declared")["data"]
     assert [values(stack, kube, name, "maxmemory") for name in INSTANCES] == [{RAISED}] * len(INSTANCES)
     assert values(stack, kube, CLUSTER, "hz") == {"20"}
-    assert probe.command(kube, stack.namespace, f"{FAILOVER}-s0-0", "DBSIZE") == "24"
+    assert probe.command(kube, stack.namespace, f"{FAILOVER}-s0-0", "DBSIZE").strip() == "24"
 
     for name in (CLUSTER, REPLICA):
         on_call(f"override end {name} maxmemory --yes")
@@ -140,6 +154,12 @@ def test_drift_check_fails_and_up_keeps_or_adopts_a_setting(stack, kube, on_call
 
 
 def test_role_covers_the_other_commands(on_call):
+    """`test_roles.py` runs `switchover` and `replace` with the Role."""
     assert f"{CLUSTER}-s0-0" in on_call(f"top {CLUSTER} --once")
     assert f"{FAILOVER}-s0-0/agent" in on_call(f"logs {FAILOVER} --tail 1")
-    assert json.loads(on_call(f"backup create {REPLICA} --json"))["name"]
+    assert "hold on repairs" in on_call(f"history {CLUSTER}")
+    on_call(f"connect {REPLICA}", "--", "SET", "shop:1", "kept")
+    on_call(f"backup create {REPLICA}")
+    on_call(f"connect {REPLICA}", "--", "DEL", "shop:1")
+    on_call(f"backup restore-keys {REPLICA} --match shop:* --yes")
+    assert on_call(f"connect {REPLICA}", "--", "GET", "shop:1").strip() == "kept"
