@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 import time
 
 import pytest
@@ -65,12 +66,11 @@ def test_primary_leaves_a_suspect_node_and_its_member_is_replaced(sandbox, archi
     deployment.assert_nothing_lost()
 
     entries = json.loads(valkeyctl("history", INSTANCE, "--json"))
-    log.warning(valkeyctl("history", INSTANCE))
     assert {"Update", "Override", "SwitchoverRequested", "Replacement"} <= {entry["kind"] for entry in entries}
     promotions = [(entry["kind"], entry["newPrimary"]) for entry in entries if entry["shard"] == 0]
     assert promotions[-3:] == [("Switchover", pod) for pod in (successor, suspect, successor)]
 
     preview = stack.run("preview", "--refresh").output
-    log.warning(preview)
     assert "switch over" in preview, "the pin moves the primary back"
+    assert not re.search(r"PersistentVolumeClaim \S+ update", preview), "the new PVC matches the spec"
     assert relay.round_trips < MAX_ROUND_TRIPS

@@ -10,11 +10,13 @@ from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError, Unreach
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.wait import SLOW_POLL_S, Poll
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import with_added
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 from valkeyctl.kube.pods.eviction import delete_pod
 from valkeyctl.kube.pods.state import NODE_LOST, PodState
 from valkeyctl.kube.pods.volumes import Claim, claim_name, create_claim, read_claims, successor_metadata
+from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.history import EntryKind
 from valkeyctl.kube.records.overrides import read_overrides
 from valkeyctl.kube.records.storage import Storage
@@ -163,7 +165,8 @@ def _renew_claim(session: Session, old: Claim) -> bool:
     """
     found = session.found
     new = read_claims(session.snapshot.api, found.namespace).get(old.name)
-    metadata = successor_metadata(old)
+    published = read_desired_state(session.snapshot.api, found.namespace, found.instance)
+    metadata = with_added(successor_metadata(old), published.added_metadata if published else None)
     with suppress(KubeError):
         if new is None:
             create_claim(found.api, found.namespace, metadata, Storage(old.size, old.storage_class))

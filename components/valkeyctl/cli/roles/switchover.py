@@ -1,7 +1,6 @@
 """`valkeyctl switchover`: plans the switchovers, asks, and lets the agent of each primary run one (ADR 14)."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -17,7 +16,6 @@ from valkeyctl.dataplane.model import DNS_CACHE_S, Endpoint, Member, join_names
 from valkeyctl.dataplane.placement.primaries import majority_switchovers
 from valkeyctl.dataplane.placement.spread import ShardRoles
 from valkeyctl.dataplane.wait import POLL_S, Poll
-from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.portforward import DIRECT, open_tunnel
 from valkeyctl.kube.labels import REPLICA
 from valkeyctl.kube.leases.reconcile import Lease
@@ -215,13 +213,13 @@ def run_move(session: Session, move: Move, lease: Lease, reason: str) -> None:
             where=found.instance,
             remedy=f"Run `valkeyctl status {found.instance}` and `valkeyctl history {found.instance}`.",
         )
-    # Without automatic failover, the status decides if both members claim the role later.
+    # Without automatic failover, the status decides if both members claim the role later. If this write fails,
+    # the next reconcile makes it.
     primaries = dict(found.status.primaries if found.status else {})
     for shard, member in planner.primaries.items():
         if member in planner.pods:
             primaries[f"s{shard}"] = planner.pods[member].pod
-    with suppress(KubeError):
-        write_primaries(found.api, found.namespace, found.instance, primaries)
+    session.background.submit(write_primaries, found.api, found.namespace, found.instance, primaries)
     typer.echo(f"{planner.pods[move.target].pod} is the primary. No write was lost.")
 
 
