@@ -52,6 +52,7 @@ OPERATIONS = (
     Comparison("backup", "restore", "Restore 1 GB", "`valkey-cli --pipe`"),
     Comparison("download", "100 MB, against a Pod and cp", "Download a backup of 100 MB", _COPY),
     Comparison("download", "1,000 MB, against a Pod and cp", "Download a backup of 1 GB", _COPY),
+    Comparison("hash_seed", "full sync", "Full sync of a million keys with the shared `hash-seed`", "Random seeds"),
     Comparison("pulumi_overhead", "preview 3x2", "Preview 3×2", _BARE),
     Comparison("pulumi_overhead", "preview 128x2", "Preview 128×2", _BARE),
     Comparison("pulumi_overhead", "no-op up 3x1", "Update 3×1 without changes", _BARE),
