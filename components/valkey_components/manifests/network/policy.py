@@ -70,14 +70,16 @@ def server_policy_spec(
     members = selector(instance)
     policy = networking.policy
     metrics_ports = (EXPORTER_PORT, METRICS_PORT) if exporter else (METRICS_PORT,)
+    # kube-router admits a connection that either rule matches, so the egress rule must not be the wider one.
+    among_members = {"ports": list(member_ports)} if member_ports else {}
     ingress = [
         *_open_to(policy.clients, CLIENT_PORT),
-        {"from": _pods(members), "ports": list(member_ports)} if member_ports else {"from": _pods(members)},
+        {"from": _pods(members), **among_members},
         *_open_to(policy.scrapers, *metrics_ports),
     ]
     if jobs and policy.clients is not None:
         ingress.append({"from": _pods(job_selector(instance)), "ports": _tcp(CLIENT_PORT)})
-    egress = [{"to": _pods(members)}, _api_server_rule(policy.api_server or ApiServerEgress())]
+    egress = [{"to": _pods(members), **among_members}, _api_server_rule(policy.api_server or ApiServerEgress())]
     if not cluster:
         egress.append({"to": _SENTINELS, "ports": _tcp(SENTINEL_PORT)})
         if policy.clients is not None:
