@@ -812,11 +812,12 @@ class SentinelResourcesDict(TypedDict, total=False):
 class SourceDict(TypedDict, total=False):
     """The arguments of `Source` as a dict."""
 
-    host: Required[Input[str]]
+    host: Input[str]
     port: Input[int]
     username: Input[str | None]
     password_secret: Input[validation.SecretKey | SecretKeyDict | None]
     tls: Input[bootstrap.SourceTls | SourceTlsDict | None]
+    instance: str | None
     follow: bool
 
 

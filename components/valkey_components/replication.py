@@ -123,8 +123,8 @@ class GroupServers[GroupArgsT: ReplicaArgs | FailoverArgs](Servers[GroupArgsT]):
         return {**super().resource_args(), **section, **own}
 
     def _source(self) -> SourceConfig | None:
-        source = self.args.followed_source
-        return None if source is None else source_config(source, standby=self.args.is_standby)
+        standby = self.args.standby
+        return source_config(standby.source, standby=True) if standby is not None and standby.enabled else None
 
     def _switchover(self) -> SwitchoverSpec | None:
         request = self.args.switchover

@@ -43,6 +43,7 @@ from .args.cluster import ClusterArgs
 from .args.instance import config_warnings, name_problems
 from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
+from .args.source_instance import unresolved_source_problems
 from .args.users import connection_secret_specs, user_specs, user_warnings
 from .args.validation import SecretKey
 from .config.render import (
@@ -105,6 +106,7 @@ class Servers[ArgsT: Args]:
         args = inputs.spec
         self.args: Final = args
         inputs.refuse(lambda: name_problems(name, args))
+        inputs.refuse(lambda: unresolved_source_problems(args))
         self.inputs: Final = inputs
         self.derive = inputs.derive
         #: The component's resource name.
@@ -115,7 +117,7 @@ class Servers[ArgsT: Args]:
         self.workload_kind = WorkloadKind(args.workload_type)
         self.all_members = [member for shard in range(shards) for member in self.members(shard)]
         #: The parts of the spec that run Jobs.
-        self.jobs = [settings for settings in (args.backup, args.bootstrap_job) if settings is not None]
+        self.jobs = [settings for settings in (args.backup, args.bootstrap) if settings is not None]
         self.password = args.auth.password_secret or SecretKey(name=secret_name(name), key=PASSWORD_KEY)
         self.credentials = self.derive(lambda: system_credentials(name, tls=self._tls_secret))
         self.code = server_code(name)
@@ -154,9 +156,7 @@ class Servers[ArgsT: Args]:
         is_exposed = str(Member(0, 0)) in args.exposed_services
         can_grow = self.workload_kind is WorkloadKind.STATEFULSET
         return (
-            can_grow
-            and not args.replicas
-            and not (is_exposed or args.paused or args.allow_downtime or args.follows_source)
+            can_grow and not args.replicas and not (is_exposed or args.paused or args.allow_downtime or args.is_standby)
         )
 
     @property
@@ -211,7 +211,7 @@ class Servers[ArgsT: Args]:
             specs[backup_name(instance)] = lambda: backup_cron_job_spec(identity, args, backup)
             specs[verify_name(instance)] = lambda: verify_cron_job_spec(identity, args, backup)
             specs[restore_keys_name(instance)] = lambda: restore_keys_cron_job_spec(identity, args, backup)
-        if bootstrap := args.bootstrap_job:
+        if bootstrap := args.bootstrap:
             specs[bootstrap_name(instance)] = lambda: bootstrap_cron_job_spec(identity, args, bootstrap)
         return specs
 
@@ -278,9 +278,9 @@ class Servers[ArgsT: Args]:
             tls=field(self.tls_input),
             allow_downtime=args.may_stop_pods,
             client_secret=field(lambda: {"secretName": self.password.name, "key": self.password.key}),
-            has_bootstrap=args.bootstrap_job is not None,
             restore_token=field(lambda: restore_token(args)),
             retention=field(lambda: args.backup and retention_input(args.backup)),
+            has_bootstrap=args.bootstrap is not None,
             spec_digest=self.inputs.digest(),
         )
         return {**update, **checks}

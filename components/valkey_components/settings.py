@@ -30,6 +30,7 @@ from .args.defaults import (
 )
 from .args.instance import name_problems
 from .args.replication import referenced_sentinel_owner, resolve_references, sentinel_problems
+from .args.source_instance import source_instance_problems
 from .args.validation import (
     MAX_NESTING,
     Model,
@@ -98,7 +99,12 @@ def _validate_instances(instances: dict[str, AnyInstance]) -> dict[str, AnyInsta
         for name, instance in instances.items()
         for problem in name_problems(name, instance)
     )
-    raise_problems([*name_collisions, *secrets, *sentinel_problems(instances)])
+    sources = (
+        replace(problem, path=(name, *problem.path))
+        for name in instances
+        for problem in source_instance_problems(name, instances)
+    )
+    raise_problems([*name_collisions, *secrets, *sources, *sentinel_problems(instances)])
     return resolve_references(instances)
 
 

@@ -208,13 +208,13 @@ def rows() -> dict[str, list[stat.Panel | timeseries.Panel]]:
             graph(
                 "Link to the source",
                 "short",
-                {"up": "max(valkey_agent_source_link_up)"},
+                {"up": "max(valkey_agent_source_link_up or valkey_agent_follow_link_up)"},
                 "Whether a standby, or an instance before its cutover, replicates its source.",
             ),
             graph(
                 "Lag behind the source",
                 "s",
-                {"lag": "min(valkey_agent_source_lag_seconds)"},
+                {"lag": "min(valkey_agent_source_lag_seconds or valkey_agent_follow_lag_seconds)"},
                 "The writes that a forced promotion would lose now. It grows while the link is down.",
             ),
             graph("Backlog at the source", "bytes", {"not applied": "min(valkey_agent_source_lag_bytes)"}),

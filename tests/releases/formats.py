@@ -33,6 +33,7 @@ from valkeyctl.kube.leases.holder import Holder
 from valkeyctl.kube.records import desired_state, status
 from valkeyctl.kube.records.delegation import Delegation, DelegationResult, PromotionRequest
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state, render_desired_state
+from valkeyctl.kube.records.follow import FollowAnswer, FollowRequest
 from valkeyctl.kube.records.history import HistoryEntry
 from valkeyctl.kube.records.overrides import Overrides
 from valkeyctl.kube.records.serialization import decode, encode
@@ -164,6 +165,8 @@ FORMATS = {
         lambda body: primary.parse_primary_lease(body, INSTANCE),
     ),
     "reconcile Lease holder": _record(Holder),
+    "follow request": _record(FollowRequest),
+    "follow answer": _record(FollowAnswer),
     "source report": _record(SourceReport),
     "switchover request": Format(
         example(Delegation), lambda one: one.signed(b"key"), lambda body: Delegation.verified(body.encode(), [b"key"])

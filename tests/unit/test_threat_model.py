@@ -78,7 +78,7 @@ TESTS: dict[str, dict[str, list[str]]] = {
         "Write an override": [OVERRIDE_RBAC],
     },
     "Control of a bootstrap or `restore-keys` Job": {
-        "List or dump the instance's keys": [
+        "List or dump the instance's keys, unless its origin is a running source": [
             "integration/restore/test_instances.py::test_restore_user_cannot_read_or_administer",
         ],
         "Read Secrets through the API": [JOB_RBAC],

@@ -460,11 +460,12 @@ class InstanceSettings(ComponentSettings):
 
     @property
     def followed_source(self) -> SourceServer | None:
-        """The source from which the instance keeps replicating, if any."""
+        """The source that the agents may relay: that of a standby, or of a `follow` that began before release 0.10."""
         if self.standby is not None and self.standby.enabled:
             return self.standby.source
         source = self.bootstrap.source if self.bootstrap else None
-        return source if source is not None and source.follow else None
+        may_be_earlier = source is not None and source.follow and source.instance is None and not self.cluster_mode
+        return source if may_be_earlier else None
 
     @property
     def follows_source(self) -> bool:
@@ -472,16 +473,18 @@ class InstanceSettings(ComponentSettings):
         return self.is_standby or self.followed_source is not None
 
     @property
-    def bootstrap_job(self) -> Bootstrap | None:
-        """`bootstrap`, if a Job copies the data. A followed source needs no Job."""
-        return None if self.follows_source else self.bootstrap
+    def awaits_cutover(self) -> bool:
+        """Whether the spec has `bootstrap.source.follow`."""
+        return self.bootstrap is not None and self.bootstrap.source is not None and self.bootstrap.source.follow
 
     def _problems(self) -> Iterator[Problem]:
         # The manifests would fail on these mistakes, so no unrelated unknown Output may postpone their rules.
         for problem in until_unresolved(lambda: _directive_problems(self)):
             yield Problem(("config", *problem.path), problem.value, problem.reason)
         if self.bootstrap is not None:
-            yield from bootstrap_problems(self.bootstrap, own=self.backup, is_cluster=self.cluster_mode)
+            yield from bootstrap_problems(self.bootstrap, own=self.backup)
+        if self.awaits_cutover and self.paused and not self.follows_source:
+            yield Problem(("paused",), self.paused, "would stop bootstrap.source.follow; cut over first")
         yield from until_unresolved(self._persistence_problems)
         yield from until_unresolved(self._exposure_problems)
         yield from super()._problems()
@@ -601,7 +604,7 @@ def name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     yield from _secret_name_problems(instance, args)
     if args.backup is not None and (reason := cron_job_name_problem(labels.backup_name(instance))):
         yield Problem(("backup",), args.backup, reason)
-    if args.bootstrap_job is not None and (reason := cron_job_name_problem(labels.bootstrap_name(instance))):
+    if args.bootstrap is not None and (reason := cron_job_name_problem(labels.bootstrap_name(instance))):
         yield Problem(("bootstrap",), args.bootstrap, reason)
 
 

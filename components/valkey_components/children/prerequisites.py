@@ -29,7 +29,7 @@ from valkeyctl.operations.inputs.instance import TlsInputs
 from valkeyctl.providers.resources.steps import BackupDestination, IssuedCertificate, UpgradeBackup
 
 from ..args.jobs.backup import JobSettings, Pvc
-from ..args.jobs.bootstrap import SourceServer
+from ..args.jobs.bootstrap import InstanceSource, SourceServer
 from ..args.networking import Tls
 from ..args.search import uses_coordinator
 from ..args.validation import Problem
@@ -40,6 +40,7 @@ from ..manifests.metadata import NO_WAIT, selector
 from ..manifests.network.policy import (
     Rule,
     all_but_closed_port,
+    job_ingress_policy_spec,
     job_policy_spec,
     server_policy_spec,
     source_policy_spec,
@@ -169,7 +170,7 @@ def _create_admission_policies(servers: Servers[Args], opts: ResourceOptions) ->
 
 
 def _create_source_access(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    """Let the agents read the Secrets of a source that the instance replicates, and connect to its port.
+    """Let the agents read the Secrets of a source that they may relay, and connect to its port.
 
     The agents need this access until the end of the cutover, which is the update that removes the source from the spec.
     Pulumi updates objects before the cutover, but deletes objects only after it has succeeded. The access therefore has
@@ -201,6 +202,7 @@ def create_jobs(
     args = servers.args
     admitted = children.preflight.admitted
     shared = [*_create_job_objects(children.unprotected(), servers), *_create_backup_claim(children, servers)]
+    shared += _create_source_policies(children.unprotected(), servers)
     resources = list(shared)
     for name, spec in servers.cron_jobs().items():
         is_bootstrap = name == bootstrap_name(servers.instance)
@@ -219,6 +221,29 @@ def create_jobs(
         settings = servers.derive(lambda: backup.model_dump(include=keys, by_alias=True, exclude_defaults=True))
         after = children.options(*resources)
         resources.append(BackupDestination(servers.component, children.preflight, after, settings=settings))
+    return resources
+
+
+def _create_source_policies(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    """Admit the bootstrap Job to a source in this stack, and keep its connections open during a cutover.
+
+    The cutover is the update that removes `bootstrap`, and so the Job's rules from the other NetworkPolicies. Pulumi
+    deletes these objects only after it has succeeded.
+    """
+    args = servers.args
+    instance = servers.instance
+    name = bootstrap_name(instance)
+    bootstrap = args.bootstrap
+    source = bootstrap and bootstrap.source
+    policy = args.networking.policy
+    resources: list[pulumi.Resource] = []
+    if isinstance(source, InstanceSource) and source.instance and source.has_policy:
+        resources.append(children.network_policy(f"{name}-source", job_ingress_policy_spec(instance, source.instance)))
+    if bootstrap is not None and args.awaits_cutover and policy.enabled:
+        resources.append(children.network_policy(f"{name}-target", job_ingress_policy_spec(instance, instance)))
+        if policy.egress:
+            spec = servers.derive(lambda: job_policy_spec(instance, policy, bootstrap.egress_ports))
+            resources.append(children.network_policy(name, spec))
     return resources
 
 

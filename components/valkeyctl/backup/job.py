@@ -116,9 +116,9 @@ class Job:
         kind = WorkloadKind(self.variables.get("VALKEY_WORKLOAD", WorkloadKind.STATEFULSET))
         return NamedMemberDiscovery(*self.scope, state.members, state.port, kind=kind, skip_forbidden=True)()
 
-    def credentials(self) -> Credentials:
-        """Read the mounted password and certificates. They can be rotated while the Job runs."""
-        user = self.required("VALKEY_USER")
+    def credentials(self, user: str = "") -> Credentials:
+        """Read the certificates and the password of `user`, by default the Job's own. Both can be rotated meanwhile."""
+        user = user or self.required("VALKEY_USER")
         tls = self.variables.get("VALKEY_TLS")
         try:
             password = Path(self.required("VALKEY_SYSTEM_SECRET"), user).read_text()

@@ -152,13 +152,16 @@ def _copied_until(job: Job) -> str:
     A backup of a standby is only as fresh as that, so the alert on overdue backups must not use its own time.
     """
     status = read_status(*job.scope)
-    if not (status and status.source and status.desired and status.desired.source):
+    if status is None:
         return ""
-    if not status.source.current_at:
+    position = status.source if status.desired and status.desired.source else status.following
+    if position is None:
+        return ""
+    if not position.current_at:
         job.report.warn("the instance has not caught up with its source yet: the backup does not count as fresh")
         return status.last_backup.time if status.last_backup else timestamp(datetime.fromtimestamp(0, UTC))
-    copied_until = timestamp(datetime.fromtimestamp(status.source.current_at, UTC))
-    if time.time() - status.source.current_at > STALE_COPY_S:
+    copied_until = timestamp(datetime.fromtimestamp(position.current_at, UTC))
+    if time.time() - position.current_at > STALE_COPY_S:
         job.report.warn(f"the instance lags behind its source: the backup has its writes only up to {copied_until}")
     return copied_until
 

@@ -22,6 +22,8 @@ SAFETY_SUFFIX = "-before-restore"
 ANY_INSTANCE_OPTION = "--any-instance"
 #: The Job's option for an instance that has `rdb-version-check relaxed`.
 RELAXED_OPTION = "--relaxed-version-check"
+#: The option of the bootstrap Job that names a source in the same stack, which the cutover fences.
+SOURCE_INSTANCE_OPTION = "--source-instance"
 NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 
 #: The environment variable with the percentage by which a backup may be smaller than its predecessor, and its default.

@@ -32,6 +32,7 @@ from valkeyctl.cli.memory import (
     read_pod_warnings,
     sentinel_memory_conditions,
 )
+from valkeyctl.cli.moving import bootstrap_conditions, moved_conditions
 from valkeyctl.cli.placement import eviction_commands, partition_advice, partition_warning, with_remedy
 from valkeyctl.cli.rollout import trial_conditions, with_volume_changes
 from valkeyctl.cli.volumes import expansion_conditions
@@ -360,6 +361,7 @@ def _overview(found: FoundInstance, transport: str) -> Overview:
         result = replace(result, source=source_overview(source, observed, found.status and found.status.source))
     if found.status and found.status.source and found.status.source.is_fencing and not result.busy:
         result = replace(result, conditions=(*result.conditions, _UNFINISHED_FENCE))
+    result = replace(result, conditions=(*result.conditions, *moved_conditions(api, found.namespace, found.instance)))
     secret = (found.desired.credentials or {}).get("tls")
     pods = (pod_name(found.instance, member) for member in found.desired.members)
     hosts = [pod_host(found.instance, found.namespace, pod, found.desired.cluster_domain) for pod in pods]
@@ -411,8 +413,7 @@ def _current(
     pods = observation.pods
     todo = observation.todo
     phase = observation.report.phase
-    bootstrap = status.incomplete_bootstrap if status else None
-    if bootstrap and phase is Phase.READY:
+    if status and status.partial_bootstrap and phase is Phase.READY:
         phase = Phase.INITIALIZING
     hints = _fixes(status, mark_served_data(pods, observation.outcomes.values()))
     rollout = pending_rollout(pods)
@@ -429,7 +430,7 @@ def _current(
     if any(condition.type == MEMORY_HEADROOM for condition in memory):  # It gives the same advice, with a size.
         hints = [hint for hint in hints if hint != SERVER_MEMORY_ADVICE]
     configured = status.desired.conditions if status and status.desired else ()
-    unfilled = [bootstrap.condition] if bootstrap else []
+    unfilled = bootstrap_conditions(status)
     return replace(
         recorded,
         phase=str(phase),

@@ -110,6 +110,10 @@ CA_KEY = "ca.crt"
 SENTINEL_PASSWORD_KEY = "sentinel.password"  # noqa: S105 - a name
 #: The key of the desired-state ConfigMap that is "true" while a restore locks clients out.
 LOCKOUT_KEY = "lockout"
+#: The key of the desired-state ConfigMap with the request to the Job that follows a source.
+FOLLOW_KEY = "follow"
+#: The key of the desired-state ConfigMap that names the instance to which a cutover has moved the data.
+MOVED_KEY = "movedTo"
 #: The key of the desired-state ConfigMap with the record of overrides.
 OVERRIDES_KEY = "overrides.json"
 #: The key of the status ConfigMap with the zones of the Kubernetes nodes. The agents mount it.

@@ -43,6 +43,7 @@ from valkeyctl.operations.steps.teardown import begin_deletion
 from valkeyctl.operations.steps.updater import DriftObservation, DriftQuery, Topology
 from valkeyctl.operations.topology.cluster import ClusterTopology
 from valkeyctl.operations.topology.replication import ReplicationTopology
+from valkeyctl.operations.topology.source.earlier_follow import with_earlier_relay
 from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.run import Request
 from valkeyctl.providers.templates import take_templates
@@ -229,7 +230,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
 
     def on_check(self, olds: Props, news: Props, request: Request) -> Props:
         """Log a planned bootstrap or change of the source. `Preflight` checks the running instance."""
-        news = _check_history(olds, news, request)
+        news = _check_history(olds, with_earlier_relay(olds, news), request)
         preview.log_changed_bootstrap(olds, news, request.engine)
         preview.log_source(olds, news, request.engine)
         return _with_endpoints(take_templates(news, request))

@@ -115,7 +115,7 @@ def assert_tenant_must_name_the_origin(sandbox: Sandbox, prod: Production) -> No
 
 
 def return_to_an_older_version(prod: Production) -> None:
-    """Follow upgrade.md#return-to-an-older-version, at first without the setting that it names."""
+    """Copy once for upgrade.md#return-to-an-older-version, at first without the setting that it names."""
     source = {"host": INSTANCE, "passwordSecret": {"name": f"{INSTANCE}-auth"}}
     prod.stack.change("older", tiny(replicas=0, version="8.1", bootstrap={"source": source}))
     assert_refused(prod.stack.run("preview", expect=None), "cannot read the data of Valkey 9.1", "rdb-version-check")

@@ -123,6 +123,7 @@ def test_every_metric_of_the_alerts_and_the_dashboard_exists(monitored: Monitore
     names = {name for query in (*queries, *(rule["query"] for rule in rules)) for name in metric_names(query)}
     # Only a standby has these. tests/agent/test_standby.py scrapes them.
     of_source = {f"valkey_agent_source_{name}" for name in ("link_up", "lag_bytes", "lag_seconds")}
+    of_source |= {f"valkey_agent_follow_{name}" for name in ("link_up", "lag_seconds")}  # Or an instance that moves in.
     assert names - set(prometheus.api("label/__name__/values")) == of_source
 
     # A panel may be empty for one topology, or while nothing happens.
@@ -134,6 +135,7 @@ def test_every_metric_of_the_alerts_and_the_dashboard_exists(monitored: Monitore
     rare = (
         "redis_keyspace_",
         "valkey_agent_failover_duration_",
+        "valkey_agent_follow_",
         "valkey_agent_instance_condition",
         "valkey_agent_last_backup_",
         "valkey_agent_source_",

@@ -170,7 +170,7 @@ metadata:
 ---
 apiVersion: v1
 data:
-  valkey.valkey.queue.json: <sha256:f8fb4555049b1136>
+  valkey.valkey.queue.json: <sha256:b354f4cd3c8586f2>
 kind: ConfigMap
 metadata:
   annotations:
@@ -263,6 +263,7 @@ spec:
             - --source=redis.legacy.svc
             - --source-port=6380
             - --source-tls
+            - --quiet-timeout=600
             command:
             - python
             - -u
@@ -399,6 +400,8 @@ spec:
               items:
               - key: _restore
                 path: _restore
+              - key: _backup
+                path: _backup
               secretName: queue-system
           - name: tls
             secret:

@@ -1,6 +1,25 @@
 # Generated from ../specs/replica-following.yaml by `make golden`. Do not edit.
 ---
 apiVersion: v1
+data: {}
+kind: ConfigMap
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/carts
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: carts
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: carts-backup-status
+  namespace: valkey
+---
+apiVersion: v1
 data:
   defaults.json: <sha256:3fd080fb95f719e1>
   live.conf: |
@@ -73,6 +92,218 @@ metadata:
     app.kubernetes.io/part-of: valkey
   name: carts-config
   namespace: valkey
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/carts
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: carts
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: carts-bootstrap
+  namespace: valkey
+spec:
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    metadata:
+      annotations:
+        argocd.argoproj.io/compare-options: IgnoreExtraneous
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        reloader.stakater.com/ignore: 'true'
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: carts
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      backoffLimit: 1000
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            argocd.argoproj.io/compare-options: IgnoreExtraneous
+            argocd.argoproj.io/sync-options: Prune=false,Delete=false
+            linkerd.io/inject: disabled
+            reloader.stakater.com/ignore: 'true'
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: carts
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - bootstrap
+            - --origin=the source redis.legacy.svc:6379
+            - --source=redis.legacy.svc
+            - --source-port=6379
+            - --follow
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - -c
+            - |
+              import _signal, os, sys, zipimport
+              _signal.signal(_signal.SIGTERM, lambda *_: os._exit(143))
+              if sys.version_info < (3, 15):
+                  sys.exit("This image has Python " + sys.version.split()[0] + ". `agent.image` must have Python 3.15 or later.")
+              sys.dont_write_bytecode = True
+              def install(source, copy):
+                  from compression.zstd import ZstdDecompressor, ZstdError
+                  from hashlib import sha256
+                  def read(name):
+                      if name != "backup.pyz":
+                          return open(source + name, "rb").read()
+                      return ZstdDecompressor().decompress(open(source + name + ".zst", "rb").read(), 7340032)
+                  try:
+                      files = {name: read(name) for name in "backup.pyz".split()}
+                  except (OSError, ZstdError):
+                      files = {}
+                  listing = "".join(sha256(content).hexdigest() + "  " + n + "\n" for n, content in files.items())
+                  if sha256(listing.encode()).hexdigest() != "<code-digest>":
+                      sys.exit("ConfigMap carts-backup-<code-digest> does not match its digest. Run `pulumi up`, then delete this Pod.")
+                  for name, content in (*files.items(), (".verified", b"")):
+                      with open(copy + name, "wb") as file:
+                          file.write(content)
+              if not os.path.exists("/opt/valkey-code/.verified"):
+                  install("/opt/valkey-source/", "/opt/valkey-code/")
+              sys.path.insert(0, "/opt/valkey-code/backup.pyz")
+              __loader__ = zipimport.zipimporter(sys.path[0])
+              exec(__loader__.get_code("__main__"))
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: carts
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/carts
+            - name: VALKEY_ARCHITECTURE
+              value: replica
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: VALKEY_USER
+              value: _restore
+            - name: VALKEY_SYSTEM_SECRET
+              value: /etc/valkey-system
+            image: python:3.15.2-slim
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/valkey-source
+              name: code-source
+              readOnly: true
+            - mountPath: /opt/valkey-code
+              name: code
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /etc/valkey-system
+              name: system
+              readOnly: true
+            - mountPath: /source
+              name: job-source
+              readOnly: true
+          enableServiceLinks: false
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 999
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: carts-backup
+          terminationGracePeriodSeconds: 30
+          volumes:
+          - configMap:
+              name: carts-backup-<code-digest>
+            name: code-source
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 8Mi
+            name: code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - name: system
+            secret:
+              defaultMode: 288
+              items:
+              - key: _restore
+                path: _restore
+              - key: _backup
+                path: _backup
+              secretName: carts-system
+          - name: job-source
+            projected:
+              defaultMode: 288
+              sources:
+              - secret:
+                  items:
+                  - key: password
+                    path: password
+                  name: legacy-redis
+  schedule: '@yearly'
+  successfulJobsHistoryLimit: 1
+  suspend: true
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -147,6 +378,156 @@ spec:
   policyTypes:
   - Ingress
   - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/carts
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: carts
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: carts-backup
+  namespace: valkey
+spec:
+  egress:
+  - ports:
+    - port: 6379
+      protocol: TCP
+    to:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/instance: carts
+          app.kubernetes.io/name: valkey
+  - ports:
+    - port: 443
+      protocol: TCP
+    - port: 6443
+      protocol: TCP
+  - ports:
+    - port: 6379
+      protocol: TCP
+  - ports:
+    - port: 53
+      protocol: UDP
+    - port: 53
+      protocol: TCP
+  - ports:
+    - port: 5353
+      protocol: UDP
+    - port: 5353
+      protocol: TCP
+    to:
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: openshift-dns
+  ingress: []
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/instance: carts
+      app.kubernetes.io/name: valkey-backup
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/carts
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: carts
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: carts-bootstrap
+  namespace: valkey
+spec:
+  egress:
+  - ports:
+    - port: 6379
+      protocol: TCP
+    to:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/instance: carts
+          app.kubernetes.io/name: valkey
+  - ports:
+    - port: 443
+      protocol: TCP
+    - port: 6443
+      protocol: TCP
+  - ports:
+    - port: 6379
+      protocol: TCP
+  - ports:
+    - port: 53
+      protocol: UDP
+    - port: 53
+      protocol: TCP
+  - ports:
+    - port: 5353
+      protocol: UDP
+    - port: 5353
+      protocol: TCP
+    to:
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: openshift-dns
+  ingress: []
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/instance: carts
+      app.kubernetes.io/name: valkey-backup
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/carts
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: carts
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: carts-bootstrap-target
+  namespace: valkey
+spec:
+  ingress:
+  - from:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/instance: carts
+          app.kubernetes.io/name: valkey-backup
+    ports:
+    - port: 6379
+      protocol: TCP
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/instance: carts
+      app.kubernetes.io/name: valkey
+  policyTypes:
+  - Ingress
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -264,7 +645,7 @@ spec:
         description: 'valkey/carts: its data is getting older; `valkeyctl status` shows the cause.'
         runbook_url: docs/runbook.md#valkeysourcelinkdown
         summary: The instance does not replicate its source.
-      expr: (max(valkey_agent_source_link_up{namespace="valkey", valkey_instance="carts", shard!=""}) or vector(0)) == 0
+      expr: (max(valkey_agent_follow_link_up{namespace="valkey", valkey_instance="carts", shard!=""} or valkey_agent_source_link_up{namespace="valkey", valkey_instance="carts", shard!=""}) or vector(0)) == 0
       for: 2m
       labels:
         namespace: valkey
@@ -275,7 +656,7 @@ spec:
         description: 'valkey/carts: a promotion would lose up to {{ $value | humanizeDuration }} of writes.'
         runbook_url: docs/runbook.md#valkeysourcelagging
         summary: The instance is lagging behind its source.
-      expr: min(valkey_agent_source_lag_seconds{namespace="valkey", valkey_instance="carts", shard!=""}) > 30
+      expr: min(valkey_agent_follow_lag_seconds{namespace="valkey", valkey_instance="carts", shard!=""} or valkey_agent_source_lag_seconds{namespace="valkey", valkey_instance="carts", shard!=""}) > 30
       for: 2m
       labels:
         namespace: valkey
@@ -283,10 +664,10 @@ spec:
         valkey_instance: carts
     - alert: ValkeyReplicaDown
       annotations:
-        description: 'valkey/carts: {{ $value }} of 2 replicas are down or not in sync.'
+        description: 'valkey/carts: {{ $value }} of 1 replicas are down or not in sync.'
         runbook_url: docs/runbook.md#valkeyreplicadown
         summary: A replica is down or not in sync.
-      expr: 2 - (sum(valkey_agent_replica_in_sync{namespace="valkey", valkey_instance="carts", shard!=""}) or vector(0)) > 0
+      expr: 1 - (sum(valkey_agent_replica_in_sync{namespace="valkey", valkey_instance="carts", shard!=""}) or vector(0)) > 0
       for: 5m
       labels:
         namespace: valkey
@@ -595,6 +976,53 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+  name: carts-backup
+  namespace: valkey
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - carts-declared
+  - carts-status
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
+  - ''
+  resourceNames:
+  - carts-backup-status
+  resources:
+  - configmaps
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - carts-s0-0
+  - carts-s0-1
+  - carts-s0-2
+  resources:
+  - pods
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/carts
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: carts
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
   name: carts-source
   namespace: valkey
 rules:
@@ -631,6 +1059,32 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: carts-agent
+  namespace: valkey
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/carts
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: carts
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: carts-backup
+  namespace: valkey
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: carts-backup
+subjects:
+- kind: ServiceAccount
+  name: carts-backup
   namespace: valkey
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -788,6 +1242,25 @@ metadata:
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
   name: carts-agent
+  namespace: valkey
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    pulumi.com/patchForce: 'true'
+    reloader.stakater.com/ignore: 'true'
+    valkeyctl/owner: acme/valkey/dev/carts
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: carts
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: carts-backup
   namespace: valkey
 ---
 apiVersion: apps/v1

@@ -117,6 +117,12 @@ CASES = {
         {"ValkeySourceLinkDown": "getting older", "ValkeySourceLagging": "19m"},
     ),
     "no member attached to the source": Case(STANDBY, {}, {"ValkeySourceLinkDown": "shop/carts"}, at="3m"),
+    "moving in": Case(replace(CLUSTER, awaits_cutover=True), {"*": {"valkey_agent_follow_link_up": 1}}),
+    "move has stopped": Case(
+        replace(CLUSTER, awaits_cutover=True),
+        {"*": {"valkey_agent_follow_link_up": 0, "valkey_agent_follow_lag_seconds": rising(30)}},
+        {"ValkeySourceLinkDown": "getting older", "ValkeySourceLagging": "19m"},
+    ),
     "single server": Case(replace(REPLICA, replicas=0), {}),
     "replica lagging": Case(REPLICA, {"0-0": {OFFSET: rising(500 * MIB)}}, {"ValkeyReplicaLagging": "carts-s0-0"}),
     "primaries colocated": Case(CLUSTER, {"*": {AT_RISK: 1}}, {"ValkeyNotFaultTolerant": "shop/carts"}),

@@ -7,6 +7,7 @@ import pytest
 
 from tests.dataplane.servers import NEWEST
 from tests.integration.restore.harness import JobPod, ScratchServer, Servers, fill, running, scratch_server
+from valkeyctl.backup.follow import cutover
 from valkeyctl.backup.restore import copy
 from valkeyctl.backup.restore.counts import Tally
 from valkeyctl.backup.restore.reader import Entry
@@ -17,6 +18,7 @@ DuringCopy = Callable[[Callable[[], object]], None]
 @pytest.fixture(autouse=True)
 def _short_retry_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copy, "RETRY_DELAYS_S", (0, 0))
+    monkeypatch.setattr(cutover, "QUIET_S", 0.0)
 
 
 @pytest.fixture

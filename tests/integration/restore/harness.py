@@ -15,7 +15,8 @@ from unittest.mock import patch
 
 from valkey.crc import key_slot
 
-from tests.dataplane.servers import NEWEST, PORT, Server, binary, new_address
+from tests.dataplane.servers import NEWEST, PORT, REDIS, Server, binary, new_address
+from tests.support.certificates import Authority
 from tests.support.process_logs import LOGS
 from tests.support.timeouts import TIMEOUT_S, wait_until
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
@@ -25,7 +26,6 @@ from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Creator, Manifest, read_manifest
 from valkeyctl.backup.report import Record, RecordType, Reporter, parse_record
-from valkeyctl.backup.restore.copy import restore
 from valkeyctl.backup.scratch import CONFIG_FILE, ENVIRONMENT, server_config
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth import acl
@@ -43,6 +43,8 @@ LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() ret
 FAR_FUTURE_MS = 4_000_000_000_123
 #: The number of keys that `fill` writes.
 FILLED = 3010
+TLS_PORT = PORT + 1
+READER = ("--source-user", "reader")
 
 Command = Sequence[str | int | bytes]
 
@@ -147,9 +149,9 @@ def fill(servers: Servers) -> None:
 
 @contextmanager
 def running(version: str, shards: int = 0, replicas: int = 0, **options: str) -> Iterator[Servers]:
-    """Run a cluster with `shards` primaries, or for 0 a standalone primary with `replicas`.
+    """Run a cluster with `shards` primaries, or for 0 a standalone primary. The first has `replicas`.
 
-    The servers have the product's `_restore` user. `default` is unrestricted.
+    The servers have the product's users `_restore` and `_backup`. `default` is unrestricted.
     """
     with ExitStack() as stack:
         started: list[Server] = []
@@ -162,13 +164,19 @@ def running(version: str, shards: int = 0, replicas: int = 0, **options: str) ->
             stack.callback(started[-1].kill)
         for server in started:
             server.await_ping()
-            rules = acl.server_rules(cluster=shards > 0)[acl.RESTORE]
-            execute(server, ("ACL", "SETUSER", acl.RESTORE, "on", "sanitize-payload", f">{PASSWORD}", *rules))
+            for user in (acl.RESTORE,) if version == REDIS else (acl.RESTORE, acl.BACKUP):
+                rules = acl.server_rules(cluster=shards > 0)[user]
+                execute(server, ("ACL", "SETUSER", user, "on", "sanitize-payload", f">{PASSWORD}", *rules))
         servers = Servers(started[: max(shards, 1)], started[max(shards, 1) :])
         if shards:
             _form_cluster(servers)
         for replica in servers.replicas:
-            execute(replica, ("REPLICAOF", servers.first.address, PORT))
+            if shards:
+                (first,) = execute(servers.first, ("CLUSTER", "MYID"))
+                wait_until(lambda replica=replica, first=first: first in execute(replica, ("CLUSTER", "NODES"))[0])
+                execute(replica, ("CLUSTER", "REPLICATE", first))
+            else:
+                execute(replica, ("REPLICAOF", servers.first.address, PORT))
             wait_until(lambda replica=replica: info(replica)["master_link_status"] == "up")
         wait_until(lambda: execute(servers.first, ("INFO", "replication"))[0].count(b"state=online") == replicas)
         yield servers
@@ -179,7 +187,7 @@ def _form_cluster(servers: Servers) -> None:
         execute(server, ("CLUSTER", "ADDSLOTSRANGE", *slots.bounds))
     own_line = execute(servers.first, ("CLUSTER", "NODES"))[0].decode()
     port, _, bus_port = own_line.split()[1].partition(",")[0].rpartition(":")[2].partition("@")
-    for server in servers.primaries[1:]:
+    for server in (*servers.primaries[1:], *servers.replicas):
         execute(server, ("CLUSTER", "MEET", servers.first.address, port, bus_port))
     healthy = (b"cluster_state:ok", b"cluster_slots_ok:16384")
     wait_until(lambda: all(line in reply for reply in servers.on_all(("CLUSTER", "INFO")) for line in healthy))
@@ -275,7 +283,7 @@ class Outcome:
 
 
 def _restore_without_record(job: Job, args: Namespace) -> dict[str, object]:
-    copy = restore(bootstrap.origin_of(job, args), bootstrap.instance_of(job, args), job.report, lambda _: None)
+    copy = bootstrap.copy_origin(job, args, lambda _: None)
     return {"copiedKeys": copy.keys, "warnings": copy.warnings}
 
 
@@ -290,7 +298,8 @@ class JobPod:
         for directory in (self.storage, self.source_secrets, self.root / "system"):
             directory.mkdir()
         (self.source_secrets / "password").write_text(PASSWORD)
-        (self.root / "system" / acl.RESTORE).write_text(PASSWORD)
+        for user in (acl.RESTORE, acl.BACKUP):
+            (self.root / "system" / user).write_text(PASSWORD)
         self.variables |= {
             "STORAGE_URL": str(self.storage),
             "VALKEY_USER": acl.RESTORE,
@@ -318,6 +327,18 @@ class JobPod:
             code = main.run(words, LocalJob(variables, Reporter(log), members, port))
         assert PASSWORD.strip() not in log.getvalue()
         return Outcome(code, log.getvalue())
+
+
+def add_reader(servers: Servers, *rules: str) -> None:
+    """Add a user with only the documented permissions."""
+    commands = (f"+{command}" for command in acl.SOURCE_COMMANDS)
+    servers.on_all(("ACL", "SETUSER", "reader", "on", f">{PASSWORD}", "~*", *commands, *rules))
+
+
+def tls_options(authority: Authority, name: str) -> dict[str, str]:
+    certificate, key = authority.pair(name)
+    files = {"tls-cert-file": certificate, "tls-key-file": key, "tls-ca-cert-file": authority.ca}
+    return {"tls-port": str(TLS_PORT), **{directive: str(path) for directive, path in files.items()}}
 
 
 def source(servers: Servers, port: int = PORT) -> tuple[str, ...]:

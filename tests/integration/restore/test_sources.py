@@ -8,21 +8,27 @@ import pytest
 
 from tests.dataplane.servers import NEWEST, PORT, REDIS, new_address
 from tests.integration.restore.conftest import DuringCopy
+from tests.integration.restore.following import TRACKING_RULES, repeating
 from tests.integration.restore.harness import (
     FAR_FUTURE_MS,
     FILLED,
     PASSWORD,
+    READER,
+    TLS_PORT,
     JobPod,
     Servers,
+    add_reader,
     execute,
     fill,
     info,
     running,
     source,
+    tls_options,
 )
 from tests.support.certificates import Authority
 from tests.support.core import each_version
 from tests.support.timeouts import wait_until
+from valkeyctl.backup.follow import cutover
 from valkeyctl.backup.names import RELAXED_OPTION
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT
 from valkeyctl.backup.restore.counts import Keyspace
@@ -30,15 +36,6 @@ from valkeyctl.backup.restore.reader import BATCH_BYTES, Expiry, payload_bytes, 
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.model import Address
-
-TLS_PORT = PORT + 1
-READER = ("--source-user", "reader")
-
-
-def add_reader(servers: Servers, *rules: str) -> None:
-    """Add a user with only the documented permissions."""
-    commands = (f"+{command}" for command in acl.SOURCE_COMMANDS)
-    servers.on_all(("ACL", "SETUSER", "reader", "on", f">{PASSWORD}", "~*", *commands, *rules))
 
 
 @pytest.mark.parametrize(("source_shards", "target_shards", "version"), [(0, 2, NEWEST), (3, 0, "8.1")])
@@ -90,12 +87,6 @@ def test_older_version_discards_nothing_until_the_copy_can_work(pod: JobPod, ori
         assert older.on_all(("FCALL", "hello", 0)) == [b"hello"]
 
 
-def tls_options(authority: Authority, name: str) -> dict[str, str]:
-    certificate, key = authority.pair(name)
-    files = {"tls-cert-file": certificate, "tls-key-file": key, "tls-ca-cert-file": authority.ca}
-    return {"tls-port": str(TLS_PORT), **{directive: str(path) for directive, path in files.items()}}
-
-
 def test_mutual_tls_to_the_source_and_the_instance(pod: JobPod, tmp_path: Path) -> None:
     old, new = Authority(tmp_path / "old", parent=Authority(tmp_path / "root")), Authority(tmp_path / "new")
     with (
@@ -144,15 +135,38 @@ def test_cluster_without_all_slots_is_refused(pod: JobPod) -> None:
         assert "slots 100-199" in pod.run("inspect", *source(cluster)).error.cause
 
 
-def test_source_that_is_being_written_gives_a_warning(
+@pytest.mark.core
+def test_single_copy_catches_up_with_writes(
     pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
 ) -> None:
+    add_reader(origin, *TRACKING_RULES)
     deletions = [("DEL", f"key:{number}") for number in range(2000)]
     during_copy(lambda: origin.write(*deletions, *(("SET", f"new:{number}", 1) for number in range(50))))
-    (warning,) = pod.run("restore", *source(origin), into=target).result["warnings"]
-    assert "was written" in warning
-    untouched = {name: value for name, value in origin.contents().items() if not name[1].startswith(b"new:")}
-    assert untouched.items() <= target.contents().items()
+    result = pod.run("restore", *source(origin), *READER, into=target).result
+    assert result == {"copiedKeys": FILLED - 1950, "warnings": []}
+    assert target.contents() == origin.contents()
+
+
+@pytest.mark.parametrize("may_track", [True, False])
+def test_single_copy_fails_while_a_client_keeps_writing(
+    pod: JobPod, origin: Servers, target: Servers, monkeypatch: pytest.MonkeyPatch, *, may_track: bool
+) -> None:
+    monkeypatch.setattr(cutover, "QUIET_S", 1.0)
+    add_reader(origin, *(TRACKING_RULES if may_track else ()))
+    with repeating(lambda: origin.write(("INCR", "counter"))):
+        outcome = pod.run("restore", *source(origin), *READER, "--quiet-timeout=1", into=target)
+    assert (outcome.code, "does not become quiet" in outcome.error.what) == (EXIT_PERMANENT, True)
+    assert ("CLIENT TRACKING" in outcome.error.cause) != may_track
+
+
+@pytest.mark.parametrize("may_track", [True, False])
+def test_rdb_save_is_not_a_write(
+    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy, *, may_track: bool
+) -> None:
+    add_reader(origin, *(TRACKING_RULES if may_track else ()))
+    during_copy(lambda: origin.on_all(("SAVE",)))
+    assert pod.run("restore", *source(origin), *READER, into=target).result == {"copiedKeys": FILLED, "warnings": []}
+    assert target.contents() == origin.contents()
 
 
 def test_keys_that_expire_during_the_copy_are_not_missing(
@@ -199,6 +213,7 @@ def test_expiration_times_are_computed_for_a_source_without_pexpiretime(origin: 
 def test_documented_acl_rules_are_those_of_the_tests() -> None:
     page = Path(__file__).parents[3] / "docs" / "reference" / "restore.md"
     assert " ".join(f"+{command}" for command in acl.SOURCE_COMMANDS) in page.read_text()
+    assert " ".join(TRACKING_RULES) in page.read_text()
 
 
 def test_batches_of_large_values_have_few_keys(target: Servers) -> None:

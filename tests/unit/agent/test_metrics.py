@@ -28,6 +28,8 @@ from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.follow import FollowReport
 from valkeyctl.kube.records.status import InstanceStatus, LastBackup
 
 ENVIRONMENT = Environment("s-s0-0", "n", "s", "127.0.0.1", "s-s0-0.s-headless.n.svc", Member(0, 0))
@@ -109,6 +111,21 @@ def test_last_backup_is_a_timestamp_or_zero() -> None:
     drilled = gauges(status=InstanceStatus("Ready", last_verification=backup, held_backups=("a", "b")))
     assert drilled.value("valkey_agent_last_backup_verification_timestamp_seconds") == 86400.5
     assert drilled.value("valkey_agent_held_backups") == 2
+
+
+def test_backlog_is_exported_only_while_the_instance_follows_a_source() -> None:
+    now = time.time()
+    report = FollowReport(backlog=40, current_at=now - 3, reported_at=now - 1)
+    record = BootstrapRecord(BootstrapState.STARTED, "the source", follows=True)
+
+    def values(report: FollowReport, record: BootstrapRecord) -> list[list[float]]:
+        scraped = gauges(status=InstanceStatus("Ready", bootstrap=record, follow=report))
+        return [scraped.values(f"valkey_agent_follow_{name}") for name in ("link_up", "backlog_keys", "lag_seconds")]
+
+    assert values(report, record) == [[1], [40], [pytest.approx(2)]]
+    link, _, (lag,) = values(replace(report, current_at=now - 300, reported_at=now - 299), record)
+    assert (link, lag >= 300) == ([0], True), "the Job has stopped"
+    assert values(report, replace(record, state=BootstrapState.COMPLETE)) == [[], [], []]
 
 
 def test_chain_expires_with_its_first_certificate_and_ca_bundle_with_its_last(tmp_path: Path) -> None:

@@ -103,8 +103,7 @@ def test_hash_of_the_source_excuses_an_unread_key_only_if_it_has_disappeared() -
 def test_extra_keys_fail_unless_the_source_was_written() -> None:
     with pytest.raises(ValkeyctlError, match=r"1 key that the origin does not have.*starts over"):
         copied().verify([server(0, 0)], [server(4, 2)])
-    (warning,) = copied(server(3, 2, changes=1)).verify([server(0, 0)], [server(4, 2)])
-    assert "the source was written" in warning
+    assert copied(server(3, 2, changes=1)).verify([server(0, 0)], [server(4, 2)]) == []
 
 
 def test_keys_that_were_not_read_fail_unless_the_source_was_written() -> None:

@@ -3,8 +3,10 @@
 import json
 from typing import Any
 
+import pulumi
 import pytest
 
+from tests.golden.render import record_config
 from tests.support.specs import in_memory
 from tests.unit.components.recording import Program, declare
 from valkey_components.settings import parse
@@ -37,7 +39,10 @@ def job_pod(program: Program) -> dict[str, Any]:
         ({"source": {"host": "redis:6379"}}, "without a scheme"),
         ({"source": {"host": "redis://:hunter2@redis"}}, "without a scheme"),
         ({"source": {**SOURCE, "username": "reader"}}, "requires passwordSecret"),
-        ({"source": {**SOURCE, "follow": True}}, "requires architecture: replica"),
+        ({"source": {"follow": True}}, "requires host, or instance"),
+        ({"source": {**SOURCE, "instance": "old"}}, "keep only follow beside it"),
+        ({"source": {"instance": "old"}}, "must be another instance of this stack"),
+        ({"source": {"instance": "carts"}}, "must be another instance of this stack"),
     ],
 )
 def test_invalid_spec_is_rejected(bootstrap: dict[str, Any], fact: str) -> None:
@@ -119,8 +124,10 @@ def test_followed_source_adds_only_objects_that_outlive_the_cutover() -> None:
     networking = {"policy": {"egress": True}}
     following, after = declared(bootstrap={"source": source}, networking=networking), declared(networking=networking)
     added = {resource.label for resource in following} - {resource.label for resource in after}
-    assert added == {"Role carts-source", "RoleBinding carts-source", "NetworkPolicy carts-source"}
-    assert not following["PrimaryAssignment carts"].inputs.get("bootstrap")
+    policies = {f"NetworkPolicy carts-{name}" for name in ("source", "bootstrap", "bootstrap-target")}
+    assert {"CronJob carts-bootstrap", "Role carts-source", *policies} <= added
+    assert decode(BootstrapSpec, following["PrimaryAssignment carts"].inputs["bootstrap"]).follow
+    assert _parser().parse_args(job_pod(following)["containers"][0]["args"]).follow
     assert added <= following.below("PrimaryAssignment carts")
     for resource in after:
         if resource.type.startswith("kubernetes:"):
@@ -131,7 +138,31 @@ def test_followed_source_adds_only_objects_that_outlive_the_cutover() -> None:
     *own, to_source = following["NetworkPolicy carts-source"].inputs["spec"]["egress"]
     assert own == after["NetworkPolicy carts"].inputs["spec"]["egress"]
     assert [port["port"] for port in to_source["ports"]] == [6379, 6380]
-    assert following["Preflight carts"].inputs["source"] == following["PrimaryAssignment carts"].inputs["source"]
+    assert not following["PrimaryAssignment carts"].inputs.get("source")
+
+
+@pytest.mark.parametrize("has_policy", [True, False])
+def test_instance_of_the_stack_is_a_source_with_one_line(*, has_policy: bool) -> None:
+    networking = {"tls": {"certificate": {"secretName": "old-tls"}}, "policy": {"enabled": has_policy}}
+    instances = {
+        "carts": {"bootstrap": {"source": {"instance": "old", "follow": True}}},
+        "old": {"architecture": "replica", "networking": networking},
+    }
+    program = record_config({"valkey:instances": in_memory(instances)})
+    pod = job_pod(program)
+    args = _parser().parse_args(pod["containers"][0]["args"])
+    assert (args.source, args.source_user, args.source_instance, args.source_tls) == ("old-rw", "_backup", "old", True)
+    assert args.source_server_name.startswith("old-s0-0.old-headless.$(POD_NAMESPACE).svc")
+    (secrets,) = (volume["projected"]["sources"] for volume in pod["volumes"] if volume["name"] == "job-source")
+    assert {one["secret"]["name"] for one in secrets} == {"old-system", "old-tls"}
+    # A policy of its own would cut a source that has none off from its clients.
+    assert ("NetworkPolicy carts-bootstrap-source" in {resource.label for resource in program}) == has_policy
+    assert "PrimaryAssignment old" in program.below("SlotAssignment carts")
+
+
+def test_component_refuses_a_source_instance_that_it_cannot_see() -> None:
+    with pytest.raises(pulumi.RunError, match="create_instances"):
+        declared(bootstrap={"source": {"instance": "old"}})
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ GRANTED = {
     *acl.TOP_COMMANDS,
     *acl.AGENT_COMMANDS,
     *acl.BACKUP_COMMANDS,
+    *acl.TRACKING_COMMANDS,
     *acl.BACKUP_COMMANDS_IN_CLUSTER,
     *acl.RESTORE_COMMANDS,
     *("set", "rename"),  # The rules with which `_restore` builds keys allow them.
@@ -61,6 +62,8 @@ NOT_COMMANDS = {
 SENT_ELSEWHERE = {"restore-asking", "select"}
 #: Commands that a restore sends for each key, from encoded templates.
 SENT_ELSEWHERE |= {"dump", "pexpiretime", "pttl", "restore"}
+#: A command whose subcommand is too short to be recognized.
+SENT_ELSEWHERE |= {"client|id"}
 #: Commands that only Lua scripts run.
 SENT_ELSEWHERE |= {*acl.KEY_SIZE_COMMANDS, "object|freq", "persist"}
 

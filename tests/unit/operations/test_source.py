@@ -27,9 +27,10 @@ from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfi
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.check.checks import check_source
 from valkeyctl.operations.inputs.consent import Loss
-from valkeyctl.operations.inputs.props import parse_inputs
+from valkeyctl.operations.inputs.props import parse_group_inputs, parse_inputs
 from valkeyctl.operations.plan.rollout_model import Replace
 from valkeyctl.operations.topology.replication import describe_promotion
+from valkeyctl.operations.topology.source.earlier_follow import with_earlier_relay
 from valkeyctl.operations.topology.source.preview import LiveSource, describe_changes
 from valkeyctl.operations.topology.source.reports import promotion_timeout_s
 from valkeyctl.operations.topology.source.rules import IDLE_S, cutover_obstacle, promotion_obstacle
@@ -102,14 +103,15 @@ def inputs(fake: FakeApi, **more: Any) -> dict[str, Any]:
     return props(fake, **{"architecture": "replica", "replicas": 1.0, "objects": [], **more})
 
 
-def test_source_is_refused_after_the_cutover_even_if_pulumi_did_not_record_that(fake: FakeApi, api: Api) -> None:
-    spec = inputs(fake, source=SOURCE)
-    check_source(changes.change({}, spec))
+def test_follow_of_an_earlier_release_keeps_its_relay_until_the_cutover(fake: FakeApi, api: Api) -> None:
+    news = inputs(fake, bootstrap={"origin": "the source old:6379", "source": SOURCE, "follow": True})
+    assert with_earlier_relay({}, news) == news, "a new instance gets the Job"
     publish(api, has_source=True)
-    check_source(changes.change(spec, spec))
+    for olds in (inputs(fake, source=SOURCE), {}):  # The first update of the earlier release may have failed.
+        relayed = parse_group_inputs(with_earlier_relay(olds, news))
+        assert (relayed.bootstrap, relayed.replication.source) == (None, SourceConfig(host="old"))
     publish(api, has_source=False)
-    with pytest.raises(ChangeRefusedError, match="only a new, empty instance can replicate old:6379"):
-        check_source(changes.change(spec, spec))
+    assert with_earlier_relay(inputs(fake, source=SOURCE), news) == news, "a killed cutover is not undone"
 
 
 @pytest.mark.parametrize("more", [{"paused": True}, {"architecture": "failover"}])

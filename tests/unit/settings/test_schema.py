@@ -65,7 +65,7 @@ REQUIRED += ("path", "bucket", "account", "container", "file", "host", "source",
 #: Keys that have one of those names, but a default.
 OPTIONAL = ("/$defs/UserPasswords.name", "/$defs/BootstrapBackup.name", "/$defs/Pvc.path", "/$defs/S3.path")
 OPTIONAL += ("/$defs/Bootstrap.source", "/$defs/Azure.path", "/$defs/Gcs.path", "/$defs/Pvc.size")
-OPTIONAL += ("/$defs/BackupVerification.schedule",)
+OPTIONAL += ("/$defs/BackupVerification.schedule", "/$defs/Source.host")
 
 
 def valid(instance: Any) -> bool:

@@ -118,13 +118,39 @@ class SourceServer(Model):
 
 
 class Source(SourceServer):
-    """A running Redis or Valkey server or cluster. It is never modified."""
+    """A running Redis or Valkey server or cluster. Its data is never modified."""
 
+    host: Host = Field(
+        default="",
+        description="DNS name or IP address of the primary, or of any node of a cluster. Required without `instance`.",
+        examples=["redis.legacy.svc"],
+    )
+    instance: Plain[ObjectName | None] = Field(
+        default=None,
+        description="Another instance of this stack, instead of an address and credentials. With `follow`, the cutover "
+        "locks its clients out.",
+        examples=["sessions"],
+    )
     follow: Plain[bool] = Field(
         default=False,
-        description="Keeps replicating from the source instead of copying it once. The instance is read-only, and "
-        "automatic failover is suspended, until you remove `bootstrap`. Not for `architecture: cluster`.",
+        description="Keeps copying the source's changes. Clients are locked out until you remove `bootstrap`, which is "
+        "the cutover.",
     )
+
+    def _problems(self) -> Iterator[Problem]:
+        if self.instance is None and "host" not in self.model_fields_set:
+            fail("requires host, or instance for an instance of this stack")
+        if self.instance is not None and self.model_fields_set - {"instance", "follow"}:
+            yield Problem(
+                ("instance",), self.instance, "supplies the address and credentials; keep only follow beside it"
+            )
+        yield from super()._problems()
+
+
+class InstanceSource(Source):
+    """A `Source` whose `instance` has been resolved. `has_policy` is whether a NetworkPolicy isolates that instance."""
+
+    has_policy: bool = False
 
 
 class InPlace(Model):
@@ -207,7 +233,7 @@ class Bootstrap(JobSettings):
         return self.model_copy(update={"backup": backup, **inherited})
 
 
-def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, is_cluster: bool) -> Iterator[Problem]:
+def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None) -> Iterator[Problem]:
     """Yield the conflicts with other keys. `own` is the instance's key `backup`."""
     backup = bootstrap.backup
     source = bootstrap.source
@@ -232,6 +258,3 @@ def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, is_cluster: 
     elif in_place is not None and in_place.backup_first and own is None:
         reason = "requires backup.destination for a backup of the current data; set backupFirst: false to take none"
         yield Problem(("bootstrap", "inPlace"), in_place, reason)
-    if source is not None and source.follow and is_cluster:
-        reason = "requires architecture: replica or failover; omit the key to copy the source once"
-        yield Problem(("bootstrap", "source", "follow"), source.follow, reason)

@@ -93,6 +93,7 @@ class JobPod:
         storage: The location that the Job uses, if any.
         read_only: Whether a PVC is mounted read-only.
         user: The system user whose password is mounted, or None if the Job does not connect to the servers.
+        other_users: Further system users whose passwords are mounted.
         scratch: Whether the Pod has a scratch server, which loads RDB files.
         added: What only this Job needs.
     """
@@ -104,6 +105,7 @@ class JobPod:
     storage: Destination | None = None
     read_only: bool = False
     user: str | None = BACKUP
+    other_users: Sequence[str] = ()
     scratch: bool = False
     added: Part = field(default=Part(), hash=False)
 
@@ -294,11 +296,12 @@ def _base_part(pod: JobPod) -> Part:
 
 
 def _servers_part(pod: JobPod, user: str) -> Part:
-    """Return the credentials for the servers: the password of `user` and no other, and the certificates."""
+    """Return the credentials for the servers: the passwords of the Pod's users and no other, and the certificates."""
     certificates = pod.spec.tls.secret_of(pod.identity.instance) if pod.spec.tls else None
     login = {"VALKEY_USER": user, "VALKEY_SYSTEM_SECRET": SYSTEM_DIR}
     mount = _read_only(SYSTEM_VOLUME, SYSTEM_DIR)
     volume = _secret_volume(SYSTEM_VOLUME, system_secret_name(pod.identity.instance), user, user)
+    volume["secret"]["items"] += [{"key": other, "path": other} for other in pod.other_users]
     if not certificates:
         return Part(env=_variables(login), mounts=[mount], volumes=[volume])
     return Part(

@@ -1,9 +1,9 @@
 """The template of the Job that fills an instance, and the description of its origin for `pulumi up`."""
 
-from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST, RELAXED_OPTION
+from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST, RELAXED_OPTION, SOURCE_INSTANCE_OPTION
 from valkeyctl.backup.restore.versions import has_relaxed_check
 from valkeyctl.backup.storage import URL_VARIABLE
-from valkeyctl.dataplane.auth.acl import RESTORE
+from valkeyctl.dataplane.auth.acl import BACKUP, RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import PASSWORD_KEY, SOURCE_SECRETS_DIR
 from valkeyctl.kube.pods.variables import escape_dollars
@@ -18,6 +18,8 @@ from ..metadata import Identity
 from .backup import JobPod, Object, Part, bucket_of, cron_job_spec, storage_path
 
 _SOURCE_VOLUME = "job-source"
+#: A Job that follows its source may run for weeks, and each drain or preemption counts as a failed Pod.
+_FOLLOW_BACKOFF_LIMIT = 1000
 
 
 def bootstrap_cron_job_spec(identity: Identity, spec: Settings, bootstrap: Bootstrap) -> Object:
@@ -28,6 +30,10 @@ def bootstrap_cron_job_spec(identity: Identity, spec: Settings, bootstrap: Boots
     options = [ANY_INSTANCE_OPTION] if _names_backup_location(bootstrap) else []
     if has_relaxed_check(settings_input(spec)["live"]):
         options.append(RELAXED_OPTION)
+    if spec.awaits_cutover:
+        options.append("--follow")
+    elif bootstrap.source is not None:
+        options.append(f"--quiet-timeout={spec.timeout_s}")
     bootstrap = bootstrap.with_default_storage(spec.backup)
     origin = _origin(bootstrap, identity.instance)
     secrets = _source_secrets(bootstrap.source) if bootstrap.source else []
@@ -41,34 +47,40 @@ def bootstrap_cron_job_spec(identity: Identity, spec: Settings, bootstrap: Boots
         storage=bootstrap.storage,
         read_only=True,
         user=RESTORE,
+        other_users=[BACKUP] if bootstrap.source else [],  # It reads the copy, to compare it with the source.
         scratch=bootstrap.source is None,
         added=Part(mounts=[mount], volumes=[volume]) if secrets else Part(),
     )
-    return cron_job_spec(pod)
+    cron_job = cron_job_spec(pod)
+    if spec.awaits_cutover:
+        cron_job["jobTemplate"]["spec"]["backoffLimit"] = _FOLLOW_BACKOFF_LIMIT
+    return cron_job
 
 
 def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | None:
     """Return the `bootstrap` input of `SlotAssignment` and `PrimaryAssignment`, or None if there is no Job to run."""
-    if spec.bootstrap_job is None:
+    if spec.bootstrap is None:
         return None
-    bootstrap = spec.bootstrap_job.with_default_storage(spec.backup)
+    bootstrap = spec.bootstrap.with_default_storage(spec.backup)
     storage = bootstrap.storage
     return BootstrapSpec(
         origin=_origin(bootstrap, instance),
         backup=bootstrap.backup.name if bootstrap.backup else "",
-        any_instance=_names_backup_location(spec.bootstrap_job),
+        any_instance=_names_backup_location(spec.bootstrap),
         rdb=bootstrap.rdb.file if bootstrap.rdb else "",
         source=source_config(bootstrap.source) if bootstrap.source else None,
         location=location_of(storage, instance) if storage else "",
         bucket=bucket_of(storage, instance),
         token=bootstrap.in_place.token if bootstrap.in_place else "",
         backup_first=bootstrap.in_place is None or bootstrap.in_place.backup_first,
+        follow=spec.awaits_cutover,
+        source_instance=(bootstrap.source and bootstrap.source.instance) or "",
     )
 
 
 def restore_token(spec: InstanceSettings) -> str | None:
     """Return `bootstrap.inPlace.token`, if the spec has one."""
-    in_place = spec.bootstrap_job and spec.bootstrap_job.in_place
+    in_place = spec.bootstrap and spec.bootstrap.in_place
     return in_place.token if in_place else None
 
 
@@ -79,6 +91,8 @@ def _names_backup_location(bootstrap: Bootstrap) -> bool:
 
 def _origin(bootstrap: Bootstrap, instance: str) -> str:
     """Return `BootstrapSpec.origin`. It omits credentials and endpoints, so that correcting them resumes an attempt."""
+    if bootstrap.source is not None and bootstrap.source.instance:
+        return f"the instance {bootstrap.source.instance}"
     if bootstrap.source is not None:
         return f"the source {bootstrap.source.host}:{bootstrap.source.port}"
     location = location_of(bootstrap.storage, instance)
@@ -111,11 +125,14 @@ def _origin_flags(bootstrap: Bootstrap) -> list[str]:
         "source": source and source.host,
         "source-port": source and source.port,
         "source-user": source and source.username,
-        "source-server-name": tls and tls.server_name,
     }
     arguments = [escape_dollars(f"--{flag}={value}") for flag, value in values.items() if value]
     if tls:
         arguments.append("--source-tls")
+    if tls and tls.server_name:  # A user's value has no `$`, and that of an instance refers to the Pod's namespace.
+        arguments.append(f"--source-server-name={tls.server_name}")
+    if source and source.instance:
+        arguments.append(f"{SOURCE_INSTANCE_OPTION}={source.instance}")
     return arguments
 
 

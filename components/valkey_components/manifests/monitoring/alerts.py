@@ -60,6 +60,7 @@ class AlertScope:
         exporter: Whether the exporter is enabled. Without it, the alerts on its metrics are omitted.
         is_cache: Whether the eviction policy can evict any key, so that reaching `maxmemory` is normal.
         has_source: Whether the instance replicates a source, so that all its members are replicas.
+        awaits_cutover: Whether the instance follows a source, so that it has no clients yet.
         max_backup_age_s: The age beyond which a scheduled backup is overdue, or None without a schedule.
         max_drill_age_s: The same for a restore drill.
         primary_name: The key `sentinel.primaryName`.
@@ -74,6 +75,7 @@ class AlertScope:
     tls: bool = False
     is_cache: bool = False
     has_source: bool = False
+    awaits_cutover: bool = False
     has_backup: bool = False
     max_backup_age_s: int | None = None
     max_drill_age_s: int | None = None
@@ -137,7 +139,7 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
             "Some hash slots are not served.",
             "{{ $value }} slots are unassigned or belong to a failed node.",
         )
-    if scope.has_source:
+    if scope.has_source or scope.awaits_cutover:
         yield from _source(scope)
     else:
         yield _Alert(
@@ -167,7 +169,7 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
             "The instance would not survive the loss of one node or zone.",
             "too many copies, primaries or Sentinels share a node or zone; `valkeyctl status` names it.",
         )
-    if scope.architecture == FAILOVER and not scope.has_source:
+    if scope.architecture == FAILOVER and not (scope.has_source or scope.awaits_cutover):
         # Shared Sentinels carry their owner's labels. If none is scraped, the agents' condition still applies.
         name = scope.primary_name or monitored_name(scope.instance, scope.namespace)
         group = f'namespace="{scope.namespace}", master_name="{name}"'
@@ -185,10 +187,15 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
 
 
 def _source(scope: AlertScope) -> Iterator[_Alert]:
+    def series(name: str) -> str:
+        relayed = scope.series(f"valkey_agent_source_{name}")
+        # An instance that began to follow before release 0.10 still has a relay.
+        return f"{scope.series(f'valkey_agent_follow_{name}')} or {relayed}" if scope.awaits_cutover else relayed
+
     yield _Alert(
         "ValkeySourceLinkDown",
         "critical",
-        f"(max({scope.series('valkey_agent_source_link_up')}) or vector(0)) == 0",
+        f"(max({series('link_up')}) or vector(0)) == 0",
         "2m",
         "The instance does not replicate its source.",
         "its data is getting older; `valkeyctl status` shows the cause.",
@@ -196,7 +203,7 @@ def _source(scope: AlertScope) -> Iterator[_Alert]:
     yield _Alert(
         "ValkeySourceLagging",
         "warning",
-        f"min({scope.series('valkey_agent_source_lag_seconds')}) > 30",
+        f"min({series('lag_seconds')}) > 30",
         "2m",
         "The instance is lagging behind its source.",
         "a promotion would lose up to {{ $value | humanizeDuration }} of writes.",

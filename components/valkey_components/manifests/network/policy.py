@@ -145,6 +145,12 @@ def job_policy_spec(instance: str, policy: NetworkPolicy, ports: Iterable[int]) 
     return _policy_spec(job_selector(instance), policy, [], egress)
 
 
+def job_ingress_policy_spec(instance: str, servers: str) -> NetworkPolicySpecArgsDict:
+    """Return a NetworkPolicy that also admits the Jobs of `instance` to the isolated instance `servers`."""
+    ingress: list[Any] = [{"from": _pods(job_selector(instance)), "ports": _tcp(CLIENT_PORT)}]
+    return {"pod_selector": {"match_labels": selector(servers)}, "policy_types": ["Ingress"], "ingress": ingress}
+
+
 def _policy_spec(
     labels: Mapping[str, str], policy: NetworkPolicy, ingress: list[Any], egress: list[Any]
 ) -> NetworkPolicySpecArgsDict:

@@ -20,7 +20,8 @@ from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, validity_periods
 from valkeyctl.dataplane.view import Phase, Role, Status
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.labels import job_status_name, status_name
+from valkeyctl.kube.labels import FOLLOW_KEY, MOVED_KEY, job_status_name, status_name
+from valkeyctl.kube.records.follow import FollowReport
 from valkeyctl.kube.records.status import InstanceStatus, parse_status
 
 STATUS_SHARDS = 8
@@ -71,6 +72,7 @@ class AgentCollector(Collector):
         yield from self._certificate_gauges()
         if self._environment.member.shard < STATUS_SHARDS and (status := self._status.current()) is not None:
             yield from _status_gauges(status)
+            yield from _follow_gauges(status.following)
 
     def _member_gauges(self) -> Iterator[GaugeMetricFamily]:
         state = self._monitor.state
@@ -96,13 +98,17 @@ class AgentCollector(Collector):
         yield GaugeMetricFamily(
             "valkey_agent_clients_locked_out",
             "Whether a restore locks clients out of the local server.",
-            AppliedUsers(self._environment).is_locked,
+            AppliedUsers(self._environment).is_locked and not self._is_moving(),
         )
         yield GaugeMetricFamily(
             "valkey_agent_startup_gate_held_seconds",
             "Time for which the startup gate has held the pending start of the server; 0 if there is none.",
             0 if held_since is None else time.monotonic() - held_since,
         )
+
+    def _is_moving(self) -> bool:
+        """Return whether the instance awaits a cutover, or was fenced by one. Its lockout is then meant to last."""
+        return any(self._environment.desired_state_file.with_name(key).exists() for key in (FOLLOW_KEY, MOVED_KEY))
 
     def _certificate_gauges(self) -> Iterator[GaugeMetricFamily]:
         directory = self._environment.tls
@@ -175,6 +181,25 @@ def _status_gauges(status: InstanceStatus) -> Iterator[GaugeMetricFamily]:
         "valkey_agent_held_backups",
         "Backups that are held until they are released, because the next one was far smaller.",
         len(status.held_backups),
+    )
+
+
+def _follow_gauges(report: FollowReport | None) -> Iterator[GaugeMetricFamily]:
+    """Yield the state of the copy. Each metric has no sample unless the instance follows a source."""
+    yield GaugeMetricFamily(
+        "valkey_agent_follow_link_up",
+        "Whether the Job of `bootstrap.source.follow` is copying the changes of the source.",
+        report and not report.obstacle,
+    )
+    yield GaugeMetricFamily(
+        "valkey_agent_follow_backlog_keys",
+        "Keys of the source that the Job has yet to copy.",
+        report and report.backlog,
+    )
+    yield GaugeMetricFamily(
+        "valkey_agent_follow_lag_seconds",
+        "Time since the last moment up to which the Job has copied all writes, except those to large keys.",
+        report and report.lag_s,
     )
 
 

@@ -119,7 +119,7 @@ class ReconcileReporter[StateT: CommonState](Operation):
             failure: Why the reconcile failed, or "".
             in_progress: Whether the reconcile has only started. The previous failure is then kept.
         """
-        if (bootstrap := self.status.incomplete_bootstrap) and observed.phase == Phase.READY:
+        if (bootstrap := self.status.partial_bootstrap) and observed.phase == Phase.READY:
             observed = replace(observed, phase=str(Phase.INITIALIZING))
             not_ready_reason = bootstrap.condition.message
         if in_progress:
@@ -233,7 +233,7 @@ def heal[StateT: CommonState](reconciler: Healer, reporter: ReconcileReporter[St
     problems = reconciler.find_problems()
     if problems is None:
         # The status of a bootstrap that failed keeps its error until the next `pulumi up`.
-        current = (Phase.INITIALIZING, Phase.FAILED) if reporter.status.incomplete_bootstrap else (Phase.READY,)
+        current = (Phase.INITIALIZING, Phase.FAILED) if reporter.status.partial_bootstrap else (Phase.READY,)
         phase = reporter.status.phase
         if phase not in current or (
             phase == Phase.READY and reporter.has_tolerance_changed(reconciler.status(failed=False)[0])

@@ -56,7 +56,7 @@ def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
 
     def attempt() -> Dataset:
         with origin.open() as contents:
-            capacity = _check_instance(contents.dataset, instance, report, OVERDRAFT_RATIO)
+            capacity = check_instance(contents.dataset, instance, report, OVERDRAFT_RATIO)
             by_slot = [0.0] * SLOTS
             for open_shard in contents.shards:
                 with open_shard() as file:
@@ -69,7 +69,7 @@ def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
                     _require_fit(primary, by_slot, capacity.maxmemory)
             return contents.dataset
 
-    return _retrying(attempt, report)
+    return retrying(attempt, report)
 
 
 def restore(origin: Origin, instance: Instance, report: Reporter, before_write: Callable[[Dataset], None]) -> Restored:
@@ -85,7 +85,7 @@ def restore(origin: Origin, instance: Instance, report: Reporter, before_write: 
         PermanentError: The origin is damaged or denies access, or the instance cannot hold its data.
         ValkeyctlError: A server or the storage stayed unavailable, or keys are missing.
     """
-    return _retrying(lambda: _copy(origin, instance, report, before_write), report)
+    return retrying(lambda: _copy(origin, instance, report, before_write), report)
 
 
 def _copy(origin: Origin, instance: Instance, report: Reporter, before_write: Callable[[Dataset], None]) -> Restored:
@@ -96,7 +96,7 @@ def _copy(origin: Origin, instance: Instance, report: Reporter, before_write: Ca
     tally = Tally(int(time.time() * 1000))
     with origin.open() as contents:
         dataset = contents.dataset
-        _check_instance(dataset, instance, report)
+        check_instance(dataset, instance, report)
         report.progress(f"restoring {origin}: {dataset.describe()}")
         transfer = Transfer(instance, primaries, tally, Throttle(report), dataset.keys)
         for open_shard in contents.shards:
@@ -117,7 +117,8 @@ def _copy(origin: Origin, instance: Instance, report: Reporter, before_write: Ca
     return Restored(tally.keys, tally.verify(before, after), tuple(map(history_of, after)))
 
 
-def _retrying[T](attempt: Callable[[], T], report: Reporter) -> T:
+def retrying[T](attempt: Callable[[], T], report: Reporter) -> T:
+    """Return the result of `attempt`, repeating it after each of `RETRY_DELAYS_S` while a server is unavailable."""
     for number, delay_s in enumerate(RETRY_DELAYS_S, start=1):
         try:
             return attempt()
@@ -135,9 +136,10 @@ def require_empty(primaries: Sequence[Info]) -> None:
         raise not_empty(f"it has {pluralize(keys, 'key')}" if keys else "it has functions")
 
 
-def _check_instance(
+def check_instance(
     dataset: Dataset, instance: Instance, report: Reporter, max_ratio: float = OVERFULL_RATIO
 ) -> Capacity:
+    """Return the instance's limits. Raises PermanentError if it cannot take the dataset, or UnavailableError."""
     primaries = instance.discover()
     with instance.connect(primaries) as target:
         target.select(max(dataset.databases, default=0))

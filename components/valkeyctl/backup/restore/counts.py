@@ -64,7 +64,8 @@ class Tally:
         keys: Their number.
         size_bytes: The size of their values in transit.
         expired: The number of keys in the origin's files that were omitted, because they had expired.
-        changed_sources: The names of the servers that may have been written while they were read.
+        changed_sources: The names of the servers that may have been written while they were read. The caller
+            must then catch up with them.
     """
 
     def __init__(self, now_ms: int) -> None:
@@ -154,11 +155,6 @@ class Tally:
                 remedy="Run `pulumi up` again, which deletes all keys and starts over.",
             )
         warnings: list[str] = []
-        if self.changed_sources:
-            warnings.append(
-                f"{self.changed_sources[0]} was written or saved during the copy, so the instance may lack writes from "
-                "that time, including deletions"
-            )
         if self.expired:
             total = pluralize(self.keys + self.expired, "key")
             warnings.append(f"omitted {self.expired:,} of the origin's {total}, which had expired")

@@ -1,11 +1,12 @@
 """Reading all keys of one database of a server, with read-only commands."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from enum import Enum
 
 from valkeyctl.backup.connection import Connection
 from valkeyctl.dataplane.connection.wire import encode
+from valkeyctl.dataplane.info import minor_version_tuple
 
 Entry = tuple[bytes, int, bytes]
 """A key, its expiration time (Unix time in milliseconds, or 0 for none), and its `DUMP` payload or string value."""
@@ -26,6 +27,13 @@ class Expiry(Enum):
     ABSOLUTE = b"*2\r\n$11\r\nPEXPIRETIME\r\n$%d\r\n%b\r\n"
     RELATIVE = b"*2\r\n$4\r\nPTTL\r\n$%d\r\n%b\r\n"
     """For servers before Redis 7.0. The times depend on the local clock, and are late by the latency of the reply."""
+
+    @classmethod
+    def of(cls, info: Mapping[str, str]) -> Expiry:
+        """Return the best way for a server with these `INFO` fields."""
+        # Valkey reports the Redis version that it is compatible with.
+        version = minor_version_tuple(info["redis_version"])
+        return cls.RELATIVE if version and version < (7, 0) else cls.ABSOLUTE
 
 
 def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
@@ -67,6 +75,13 @@ def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
 def payload_bytes(entries: list[Entry]) -> int:
     """Return the total size of the `DUMP` payloads."""
     return sum([len(payload) for _, _, payload in entries])
+
+
+def request_entries(server: Connection, keys: list[bytes], expiry: Expiry) -> list[Entry]:
+    """Return the payload and the expiration time of each of the keys that exists in the selected database."""
+    template = DUMP + expiry.value
+    server.send(b"".join([template % (len(key), key, len(key), key) for key in keys]))
+    return _read_entries(server, keys, expiry)
 
 
 def _read_entries(server: Connection, keys: list[bytes], expiry: Expiry) -> list[Entry]:

@@ -23,6 +23,7 @@ from valkeyctl.dataplane.wait import Poll
 _RESTORE = b"*6\r\n$7\r\nRESTORE\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$7\r\nREPLACE\r\n$6\r\nABSTTL\r\n"
 _SET = b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
 _SET_EXPIRING = b"*5\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$4\r\nPXAT\r\n$%d\r\n%b\r\n"
+_DEL = b"*2\r\n$3\r\nDEL\r\n$%d\r\n%b\r\n"
 _CHECK_STATUS = "Check the instance with `valkeyctl status`, and run `pulumi up` again."
 
 
@@ -118,6 +119,11 @@ class Target:
                 self._pipeline_of_slot[first : last + 1] = [pipeline] * (last + 1 - first)
         self._database = 0
 
+    @property
+    def connections(self) -> list[Connection]:
+        """The connection to each primary. Call `finish` before using one."""
+        return [pipeline.connection for pipeline in self._pipelines]
+
     def info(self) -> list[dict[str, str]]:
         """Return the `INFO` fields of each primary."""
         return [pipeline.connection.info() for pipeline in self._pipelines]
@@ -141,10 +147,25 @@ class Target:
         except RejectedError as error:
             raise missing_database(database, error.cause) from error
 
-    def restore_functions(self, payload: bytes) -> None:
+    def restore_functions(self, payload: bytes, policy: str = "REPLACE") -> None:
         """Load a reply to `FUNCTION DUMP` on every primary, because a cluster does not propagate functions."""
         with explaining_rejections("the functions"):
-            self._call_on_all(("FUNCTION", "RESTORE", payload, "REPLACE"))
+            self._call_on_all(("FUNCTION", "RESTORE", payload, policy))
+
+    def replace_functions(self, payloads: Sequence[bytes]) -> None:
+        """Make the libraries in these replies to `FUNCTION DUMP` the only ones of every primary."""
+        if not payloads:
+            self._call_on_all(("FUNCTION", "FLUSH", "SYNC"))
+        for index, payload in enumerate(payloads):
+            self.restore_functions(payload, "REPLACE" if index else "FLUSH")
+
+    def delete(self, keys: Iterable[bytes]) -> None:
+        """Delete keys, and confirm that."""
+        for key in keys:
+            self._pipeline_of_slot[key_slot(key)].queued.append(_DEL % (len(key), key))
+        for pipeline in self._pipelines:
+            if pipeline.queued:
+                pipeline.send(replies_are_ok=False)
 
     def write(self, *, strings: Iterable[Entry] = (), dumped: Iterable[Entry] = ()) -> None:
         """Send keys with string values or `DUMP` payloads to the primaries of their slots, replacing existing ones."""

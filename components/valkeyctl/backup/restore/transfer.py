@@ -20,7 +20,7 @@ from valkeyctl.backup.restore.reader import BATCH_BYTES, DUMP, Entry, Expiry, re
 from valkeyctl.backup.restore.target import Instance, Primary
 from valkeyctl.backup.scratch import ScratchFile
 from valkeyctl.dataplane.connection.wire import encode
-from valkeyctl.dataplane.info import key_count, minor_version_tuple, parse_info
+from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
@@ -42,9 +42,7 @@ class Transfer:
         """Copy what a server has, with commands that only read."""
         before = server.info()
         self.tally.begin_source()
-        # Valkey reports the Redis version that it is compatible with.
-        version = minor_version_tuple(before["redis_version"])
-        expiry = Expiry.RELATIVE if version and version < (7, 0) else Expiry.ABSOLUTE
+        expiry = Expiry.of(before)
         with self.instance.connect(self.primaries) as target:
             if library_count(before):
                 target.restore_functions(server.call(("FUNCTION", "DUMP")))

@@ -140,7 +140,7 @@ TOP_COMMANDS = (
 )
 """The commands of `valkeyctl top` in every topology. Those that sample keys need all keys, but return no value."""
 NO_EVICT = ("CLIENT", "NO-EVICT", "ON")
-"""The command that exempts a connection of `OPERATOR` or `RESTORE` from `maxmemory-clients`."""
+"""The command that exempts a connection of a system user from `maxmemory-clients`."""
 AGENT_COMMANDS = (
     "acl|deluser",
     "acl|getuser",
@@ -196,6 +196,10 @@ _KEY_BUILDING_RULES = (
 """The rules with which `_restore` writes strings, and large keys in pieces. `%W` denies `SET … GET` and `HGET`."""
 SOURCE_COMMANDS = ("cluster|slots", "dump", "function|dump", "info", "pexpiretime", "pttl", "scan", "select")
 """The commands that a restore runs on a running source, as a user that the spec names. None of them writes."""
+TRACKING_COMMANDS = ("client|id", "client|tracking", "cluster|nodes", "ping", "randomkey", "subscribe")
+"""The additional commands with which a copy keeps up with a source that is being written."""
+INVALIDATION_CHANNEL = "__redis__:invalidate"
+"""The channel on which a source reports its changed keys."""
 
 _CLUSTER_ADMIN_COMMANDS_IN_8 = tuple(
     f"cluster|{name}"
@@ -287,6 +291,7 @@ EXPORTER_RULES: Rules = _allow(
 """The rules of `EXPORTER`. They omit `CONFIG GET`, which returns the replication password."""
 
 BACKUP_COMMANDS = (
+    "client|no-evict",
     "client|no-touch",
     "dump",
     "function|dump",
@@ -319,6 +324,8 @@ Source: https://valkey.io/topics/sentinel/, "Sentinel and Valkey authentication"
 def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
     """Return the rules of `DEFAULT` and the `INSTANCE_USERS` by name, for a cluster or for a replication group."""
     shared = (*ROLLOUT_COMMANDS, *TYPE_SCAN_COMMANDS, *PAUSE_COMMANDS, *TOP_COMMANDS, *AGENT_COMMANDS)
+    # `BACKUP` also reads an instance that is the source of another one.
+    backup = (*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ()), *SOURCE_COMMANDS, *TRACKING_COMMANDS)
     if cluster:
         operator = ("~*", *_allow_cluster_commands_since_9(CLUSTER_COMMANDS), *_allow(*CLUSTER_COMMANDS, *shared))
     else:
@@ -329,7 +336,7 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
         OPERATOR: operator,
         REPLICATION: (*_SLOT_IMPORT_RULES, *_REPLICA_RULES) if cluster else _REPLICA_RULES,
         EXPORTER: EXPORTER_RULES,
-        BACKUP: ("~*", *_allow(*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ()))),
+        BACKUP: ("~*", "resetchannels", f"&{INVALIDATION_CHANNEL}", *_allow(*backup)),
         RESTORE: (*_KEY_BUILDING_RULES, *_allow(*RESTORE_COMMANDS)),
         ADMIN: UNRESTRICTED,
     }

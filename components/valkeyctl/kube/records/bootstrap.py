@@ -39,6 +39,8 @@ class BootstrapRecord:
         used_tokens: The tokens of all requests so far, including this one. None of them starts another restore.
         was_serving: The instance had been Ready before the request, so it may have clients.
         safety_backup: The name of the backup of the data that the request replaces, or "".
+        follows: The Job keeps copying until `bootstrap` is removed. The state is `STARTED` until then (ADR 36).
+        has_copy: Such a Job has copied every key at least once.
     """
 
     state: BootstrapState
@@ -52,13 +54,17 @@ class BootstrapRecord:
     used_tokens: tuple[str, ...] = field(default=(), metadata={JSON_KEY: "usedTokens"})
     was_serving: bool = field(default=False, metadata={JSON_KEY: "wasServing"})
     safety_backup: str = field(default="", metadata={JSON_KEY: "safetyBackup"})
+    follows: bool = False
+    has_copy: bool = field(default=False, metadata={JSON_KEY: "hasCopy"})
 
     def with_progress(self, report: BootstrapRecord | None) -> BootstrapRecord:
         """Return the record with the Job's `report`, which is untrusted: it can only advance an unfinished request."""
         if report is None:
             return self
         is_same_request = (report.origin, report.token) == (self.origin, self.token)
-        is_progress = report.state in (BootstrapState.STARTED, BootstrapState.VERIFIED)
+        # A source that is followed may be written again, so only the update that admits the clients verifies its copy.
+        is_verified = report.state is BootstrapState.VERIFIED and not self.follows
+        is_progress = report.state is BootstrapState.STARTED or is_verified
         is_unfinished = self.is_preparing or self.state is BootstrapState.STARTED
         if not (is_same_request and is_progress and is_unfinished):
             return self
@@ -81,6 +87,11 @@ class BootstrapRecord:
     def is_preparing(self) -> bool:
         """Whether the request is active, and has not changed any data yet."""
         return self.state in (BootstrapState.PENDING, BootstrapState.CHECKED)
+
+    @property
+    def is_following(self) -> bool:
+        """Whether the instance has a whole copy of its source, and waits for the cutover."""
+        return self.state is BootstrapState.STARTED and self.follows and self.has_copy
 
     @property
     def is_in_place(self) -> bool:

@@ -8,7 +8,7 @@ from enum import Enum, auto
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.labels import LOCKOUT_KEY
+from valkeyctl.kube.labels import LOCKOUT_KEY, MOVED_KEY
 from valkeyctl.kube.records.desired_state import desired_state_path
 
 _DISCARD_KEY = "discard"
@@ -23,6 +23,8 @@ class LockoutState(Enum):
     ACTIVE = auto()
     #: No client has had access since `pulumi up` found the instance empty, or had consent to replace its data.
     DISCARDABLE = auto()
+    #: The cutover of another instance has fenced this one. Its own updates keep the lockout (ADR 36).
+    MOVED = auto()
 
 
 def parse_lockout(config_map: Object | None) -> bool | None:
@@ -33,19 +35,35 @@ def parse_lockout(config_map: Object | None) -> bool | None:
 
 def read_lockout(api: Api, namespace: str, instance: str) -> LockoutState:
     """Return the state of the lockout. Raises KubeError."""
+    return lockout_state(api.find(desired_state_path(namespace, instance)) or {})
+
+
+def read_successor(api: Api, namespace: str, instance: str) -> str:
+    """Return the instance whose cutover has fenced this one, or "". Raises KubeError."""
     config_map = api.find(desired_state_path(namespace, instance)) or {}
+    return config_map["data"][MOVED_KEY] if lockout_state(config_map) is LockoutState.MOVED else ""
+
+
+def lockout_state(config_map: Object) -> LockoutState:
+    """Return the state of the lockout according to a desired-state ConfigMap."""
     if not (locked := parse_lockout(config_map)):
         return LockoutState.UNKNOWN if locked is None else LockoutState.ENDED
+    if MOVED_KEY in config_map["data"]:
+        return LockoutState.MOVED
     return LockoutState.DISCARDABLE if _DISCARD_KEY in config_map["data"] else LockoutState.ACTIVE
 
 
-def write_lockout(api: Api, namespace: str, instance: str, *, locked: bool, discardable: bool = False) -> None:
+def write_lockout(
+    api: Api, namespace: str, instance: str, *, locked: bool, discardable: bool = False, successor: str = ""
+) -> None:
     """Instruct the agents to lock clients out, or to admit them. Idempotent. Raises KubeError.
 
-    `discardable` permits the bootstrap Job to discard all data, until the next call.
+    `discardable` permits the bootstrap Job to discard all data, until the next call. `successor` is the instance
+    that takes over the clients.
     """
     data = {
         LOCKOUT_KEY: "true" if locked else "false",
         _DISCARD_KEY: "true" if discardable else None,
+        MOVED_KEY: successor or None,
     }
     api.merge(desired_state_path(namespace, instance), {"data": data})

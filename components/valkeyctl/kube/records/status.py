@@ -39,6 +39,7 @@ from valkeyctl.kube.records.desired_state import (
     published_formed,
     upsert_config_map,
 )
+from valkeyctl.kube.records.follow import FollowReport
 from valkeyctl.kube.records.load_requirements import LoadRequirements
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 from valkeyctl.kube.records.source import SourceRecord
@@ -143,6 +144,7 @@ class InstanceStatus:
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
         shard_ages: The stored ages of the shards. Writes derive them from `primaries`, and ignore this field.
         bootstrap: The progress of the bootstrap, or None if there was none. See `write_bootstrap`.
+        follow: What the Job that follows a source has reported last. Only `write_follow` writes it.
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
         original: The status is older than all Pods and volumes of the instance. What it does not record has not
             happened to them, whatever Pulumi's state says. See `ORIGINAL_STATUS`.
@@ -191,6 +193,7 @@ class InstanceStatus:
     started_switchover: StartedSwitchover | None = field(default=None, compare=False)
     lost_writes: LostWrites | None = field(default=None, compare=False)
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
+    follow: FollowReport | None = field(default=None, compare=False)
     original: bool = field(default=False, compare=False)
     kubernetes_cluster: str = field(default="", compare=False)
     zones: Mapping[str, str] = field(default_factory=dict[str, str], compare=False)
@@ -206,8 +209,20 @@ class InstanceStatus:
 
     @property
     def incomplete_bootstrap(self) -> BootstrapRecord | None:
-        """The bootstrap, if it is active. Meanwhile, the instance is not Ready and must not be backed up."""
+        """The bootstrap, if it is active."""
         return self.bootstrap if self.bootstrap and self.bootstrap.is_active else None
+
+    @property
+    def partial_bootstrap(self) -> BootstrapRecord | None:
+        """The active bootstrap, unless it only waits for its cutover. Meanwhile, the instance is not Ready."""
+        bootstrap = self.incomplete_bootstrap
+        return None if bootstrap is None or bootstrap.is_following else bootstrap
+
+    @property
+    def following(self) -> FollowReport | None:
+        """The state of the copy, if the active bootstrap follows its source."""
+        bootstrap = self.incomplete_bootstrap
+        return (self.follow or FollowReport()) if bootstrap and bootstrap.follows else None
 
     @property
     def shrunk_from(self) -> tuple[str, ...]:
@@ -403,6 +418,11 @@ def write_bootstrap_progress(api: Api, namespace: str, instance: str, record: Bo
     api.merge(_job_path(namespace, instance), {"data": {"bootstrap": _json(record)}})
 
 
+def write_follow(api: Api, namespace: str, instance: str, report: FollowReport | None) -> None:
+    """Replace or remove the report of the Job that follows a source. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_job_path(namespace, instance), {"data": {"follow": None if report is None else _json(report)}})
+
+
 def write_source(api: Api, namespace: str, instance: str, record: SourceRecord | None) -> None:
     """Record the position in the source's stream, or remove the record. Idempotent. Raises like `write_last_backup`."""
     api.merge(_path(namespace, instance), {"data": {"source": None if record is None else _json(record)}})
@@ -523,6 +543,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         observer=data.get("observer", ""),
         shard_ages=_load(data, _SHARD_AGES_KEY, ShardAges) or ShardAges(),
         bootstrap=bootstrap and bootstrap.with_progress(_load(reported, "bootstrap", BootstrapRecord)),
+        follow=_load(reported, "follow", FollowReport),
         last_backup=_load(data, "lastBackup", LastBackup),
         held_backups=_load(data, "heldBackups", tuple[str, ...]) or (),
         last_verification=_load(data, "lastVerification", BackupEvent),

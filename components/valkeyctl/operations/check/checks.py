@@ -33,7 +33,6 @@ from valkeyctl.operations.observe.release import check_release
 from valkeyctl.operations.plan.rollout import nodes_blocking_downgrade
 from valkeyctl.operations.steps.auth.user_check import newline_warnings
 from valkeyctl.operations.topology.source.reports import current_source
-from valkeyctl.operations.topology.source.rules import not_new_error
 
 #: The first version that enables native sidecar containers by default. The agent runs as one.
 MIN_KUBERNETES_VERSION = (1, 29)
@@ -198,7 +197,7 @@ def warn_of_newlines(change: Change) -> None:
 
 
 def check_source(change: Change) -> None:
-    """Reject `follow` for an instance that is not new, and other changes together with a fence or a promotion."""
+    """Reject other changes together with a fence or a promotion."""
     old = change.old
     new = change.new
     desired = new.source
@@ -209,8 +208,6 @@ def check_source(change: Change) -> None:
     current = current_source(new.api, new, old.source)
     if desired is not None and current is None:
         status = last_status(new)
-        if status.formed and not desired.standby:
-            raise not_new_error(desired, "the instance or its volumes have been in use before")
         differs = {
             "`paused`": old.paused != new.paused,
             "`architecture`": old.architecture != new.architecture,

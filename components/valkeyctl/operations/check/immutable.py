@@ -361,7 +361,8 @@ def refuse_topology_change(change: Change) -> None:
                 where="architecture",
                 cause=_incompatibility_reason(before),
                 remedy=f"Restore `architecture: {before}`. To migrate, create a new instance with `architecture: "
-                f"{architecture}`, copy the data, switch the applications over, and then remove {new.instance}.",
+                f"{architecture}` and `bootstrap.source: {{instance: {new.instance}, follow: true}}`. "
+                "See docs/how-to/move-in.md.",
             )
         return
     retained = {

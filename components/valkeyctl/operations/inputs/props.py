@@ -209,6 +209,8 @@ class BootstrapSpec:
         bucket: The storage, or None if it is a PVC or there is none.
         token: `inPlace.token`, or "" if only an empty instance may be filled.
         backup_first: `inPlace.backupFirst`.
+        follow: `source.follow`.
+        source_instance: `source.instance`, or "".
     """
 
     origin: str
@@ -220,6 +222,8 @@ class BootstrapSpec:
     bucket: BucketAccess | None = None
     token: str = ""
     backup_first: bool = True
+    follow: bool = False
+    source_instance: str = ""
 
     def in_namespace(self, namespace: str) -> BootstrapSpec:
         """Return a copy in which `NAMESPACE_REFERENCE` is expanded."""
@@ -230,7 +234,10 @@ class BootstrapSpec:
         bucket = self.bucket
         if bucket is not None:
             bucket = replace(bucket, variables={name: expand(value) for name, value in bucket.variables.items()})
-        return replace(self, origin=expand(self.origin), location=expand(self.location), bucket=bucket)
+        source = self.source
+        if source is not None and source.server_name:
+            source = replace(source, server_name=expand(source.server_name))
+        return replace(self, origin=expand(self.origin), location=expand(self.location), bucket=bucket, source=source)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -300,11 +307,15 @@ class PreviousBootstrap:
         requested: The origin in the `bootstrap` key of the last successful update, or "".
         completed: The origin of the complete bootstrap, or "".
         tokens: The tokens of the finished restores in place.
+        follows: Whether that key had `source.follow`.
+        source_instance: Its `source.instance`, or "".
     """
 
     requested: str = ""
     completed: str = ""
     tokens: tuple[str, ...] = ()
+    follows: bool = False
+    source_instance: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -483,6 +494,8 @@ def _parse_assignment[AssignmentT: AssignmentInputs](
             requested=requested.get("origin", "").replace(NAMESPACE_REFERENCE, namespace),
             completed=str(olds.get("bootstrapped") or ""),
             tokens=tuple(olds.get("restore_tokens") or ()),
+            follows=bool(requested.get("follow")),
+            source_instance=str(requested.get("source_instance") or ""),
         ),
     )
 

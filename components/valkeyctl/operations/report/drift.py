@@ -20,7 +20,7 @@ from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
-from valkeyctl.kube.records.lockout import parse_lockout
+from valkeyctl.kube.records.lockout import LockoutState, lockout_state
 from valkeyctl.kube.records.overrides import read_overrides
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.stray_endpoints import find_stray_slices
@@ -35,7 +35,7 @@ from valkeyctl.operations.observe.trials import Trials
 from valkeyctl.operations.plan.rollout_model import rollout_pods
 from valkeyctl.operations.report.waits import describe_waits
 from valkeyctl.operations.steps.auth.secret_distribution import describe_drift
-from valkeyctl.operations.steps.bootstrap.plan import describe_withdrawal
+from valkeyctl.operations.steps.bootstrap.follow_preview import describe_removal
 from valkeyctl.operations.steps.pods.prefetch import observation_reads
 from valkeyctl.operations.steps.scale_in.replicas import departing_members
 from valkeyctl.operations.steps.updater import DriftObservation, DriftQuery, Topology, health_outputs
@@ -104,13 +104,16 @@ def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
         # All other outputs keep their last known values.
         outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])
         return DriftObservation(up_to_date=False, problem=str(error), outputs=outputs)
-    if status is not None and status.incomplete_bootstrap and observation.outputs.get("phase") == Phase.READY:
+    if status is not None and status.partial_bootstrap and observation.outputs.get("phase") == Phase.READY:
         outputs = {**observation.outputs, "phase": str(Phase.INITIALIZING)}
         observation = replace(observation, up_to_date=False, outputs=outputs)
+    if status is not None and status.following is not None and status.following.obstacle:
+        resume = PlanLine(f"resume following the source: {status.following.obstacle}")
+        observation = replace(observation, up_to_date=False, todo=(*observation.todo, resume))
     withdraws_bootstrap = not topology.desired.bootstrap and not topology.desired.paused
     if status and status.incomplete_bootstrap and withdraws_bootstrap:
         # Unlike the steps, these lines are also shown with a changed spec, which `allowDataLoss` is.
-        withdrawal = describe_withdrawal(topology.desired, status.incomplete_bootstrap)
+        withdrawal = describe_removal(topology.desired, status.incomplete_bootstrap, status.following)
         lines = (*observation.promotion.splitlines(), withdrawal)
         observation = replace(observation, promotion="\n".join(lines))
     if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
@@ -151,7 +154,9 @@ def _is_published(desired: AssignmentInputs, api: Api, *, formed: bool) -> bool:
     """Return whether the agents have the desired state that an update would leave. Raises KubeError."""
     config_map = api.find(desired_state_path(desired.namespace, desired.instance))
     # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
-    if not desired.paused and parse_lockout(config_map):
+    lockout = lockout_state(config_map or {})
+    is_following = desired.bootstrap is not None and desired.bootstrap.follow and lockout is LockoutState.DISCARDABLE
+    if not (desired.paused or is_following) and lockout in (LockoutState.ACTIVE, LockoutState.DISCARDABLE):
         return False
     with suppress(DesiredStateError):
         current = None if config_map is None else parse_desired_state(config_map, desired.instance)

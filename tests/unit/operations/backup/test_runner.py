@@ -107,6 +107,26 @@ def test_second_call_follows_the_job_of_a_killed_caller(caller: Caller, jobs: Fa
     assert (jobs.created, jobs.existing) == (1, [])
 
 
+def test_answering_job_outlives_each_wait_and_old_answers_do_not_count(caller: Caller, jobs: FakeJobs) -> None:
+    job = runner.AnsweringJob(caller.api, job_from(caller.template, NAME), ProgressLog(), action="it", spec_key="key")
+    jobs.play(jobs.add_pod, lambda: jobs.log("ready", result={"request": "a", "keys": 1}))
+    assert job.await_answer("a", 600)["keys"] == 1
+    with pytest.raises(JobStalledError):
+        job.await_answer("b", 600)
+    jobs.play(
+        lambda: jobs.log("ready", result={"request": "b", "keys": 2}),
+        lambda: jobs.log("ready", result={"request": "c", "keys": 3}),
+    )
+    assert job.await_answer("c", 600)["keys"] == 3
+    assert (jobs.created, jobs.existing) == (1, [NAME])
+
+
+def test_answering_job_that_has_ended_is_started_again(caller: Caller, jobs: FakeJobs) -> None:
+    job = runner.AnsweringJob(caller.api, job_from(caller.template, NAME), ProgressLog(), action="it", spec_key="key")
+    jobs.play(jobs.succeed, jobs.add_pod, lambda: jobs.log("ready", result={"request": "a"}))
+    assert (job.await_answer("a", 600), jobs.created) == ({"request": "a"}, 2)
+
+
 def test_other_job_is_replaced_only_after_its_pod_has_stopped(caller: Caller, jobs: FakeJobs, fake: FakeApi) -> None:
     caller.run_until_killed(jobs)
     old_pod = f"{PODS}/{jobs.pod['metadata']['name']}"

@@ -123,6 +123,25 @@ def ready_job(api: Api, job: Object, operation: Operation, *, action: str) -> Ge
         yield run.ready
 
 
+class AnsweringJob:
+    """A Job that outlives this process, and answers each request with a ready record that has its ID."""
+
+    def __init__(self, api: Api, job: Object, operation: Operation, *, action: str, spec_key: str) -> None:
+        self._run = _Run(api, job, action, spec_key, STALL_TIMEOUT_S, operation)
+
+    def await_answer(self, request: str, stall_timeout_s: float) -> Mapping[str, Any]:
+        """Start the Job unless it runs, and return its answer. Raises like `run_job`, but leaves a stalled Job."""
+        run = self._run
+        run.expect(request, stall_timeout_s)
+        # The Job may have ended just before the request, because an earlier one was withdrawn.
+        for _ in range(2):
+            answer = run.follow(run.start())
+            if run.ready is not None:
+                return answer
+            run.delete()
+        raise JobFailedError(f"{run.action} failed", cause="its Job has ended early", remedy="Run `pulumi up` again.")
+
+
 def stop_job(api: Api, namespace: str, name: str, operation: Operation) -> None:
     """Delete a Job, unless it has failed and is kept for its log, and wait until none of its Pods runs. Idempotent.
 
@@ -158,7 +177,15 @@ class _Run:
         self._is_reattaching = False
         self._blocked_since: float | None = None
         self._logs: dict[str, _RecordLog] = {}
+        self._request: str | None = None
         self.ready: ReadyJob | None = None
+
+    def expect(self, request: str, stall_timeout_s: float) -> None:
+        """Begin a new wait, in which only the ready record for `request` counts."""
+        self.stall_timeout_s = stall_timeout_s
+        self.ready = None
+        self._request = request
+        self._deadline.at = time.monotonic() + stall_timeout_s
 
     def start(self) -> Object:
         """Return the Job to follow, which is created unless a usable one exists."""
@@ -217,7 +244,7 @@ class _Run:
                 self.operation.warn(record.message)
             elif record.type is RecordType.PROGRESS:
                 latest = record.message
-            elif record.type is RecordType.READY:
+            elif record.type is RecordType.READY and record.result.get("request") == self._request:
                 self.ready = ReadyJob(self._namespace, name, record.result, self.action, self._logs[name])
             elif record.type is RecordType.ERROR:
                 latest = f"attempt failed: {record.error.problem}"

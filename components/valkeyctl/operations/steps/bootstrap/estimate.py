@@ -17,12 +17,15 @@ from valkeyctl.agent.server.rdb import RDB_HEADER_BYTES, parse_rdb_header
 from valkeyctl.agent.source.connection import read_password, tls_context
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.dumps import written_at
+from valkeyctl.backup.follow.rules import command_calls
+from valkeyctl.backup.follow.shard import track
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.selection import find_backup
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.client import Api
@@ -43,11 +46,16 @@ class NotReadableError(ValkeyctlError):
 
 @dataclass(frozen=True)
 class Estimate:
-    """The contents of an origin. `dataset` is None if the memory that they need is unknown."""
+    """The contents of an origin. `dataset` is None if the memory that they need is unknown.
+
+    Attributes:
+        calls: For a source without cluster mode, the number of calls of each command.
+    """
 
     summary: str
     dataset: Dataset | None
     warnings: tuple[str, ...] = ()
+    calls: Mapping[str, int] | None = None
 
 
 def estimate(api: Api, spec: BootstrapSpec, creator: Creator) -> Estimate:
@@ -71,8 +79,8 @@ def estimate(api: Api, spec: BootstrapSpec, creator: Creator) -> Estimate:
 
 def _read(spec: BootstrapSpec, forwarder: Forwarder, creator: Creator) -> Estimate:
     if spec.source is not None:
-        with _source(spec.source, forwarder).open() as contents:
-            return Estimate(contents.dataset.describe(), contents.dataset)
+        # The same update may upgrade an instance of this stack, and so give it the ACL rules for tracking.
+        return _estimate_source(_source(spec.source, forwarder), must_track=spec.follow and not spec.source_instance)
     if spec.bucket is None:
         raise NotReadableError("only a Pod can read a PVC")
     storage = open_bucket(spec.bucket, forwarder, _RCLONE_SETTINGS)
@@ -83,6 +91,17 @@ def _read(spec: BootstrapSpec, forwarder: Forwarder, creator: Creator) -> Estima
     dataset = Dataset.from_manifest(manifest)
     summary = f"{manifest.name} of {manifest.creator}, taken at {manifest.started_at}, {dataset.describe()}"
     return Estimate(summary, dataset, tuple(warnings))
+
+
+def _estimate_source(source: Source, *, must_track: bool) -> Estimate:
+    """Raises TrackingDeniedError if the source `must_track` its changes, and does not."""
+    with source.open() as contents, source.connect(source.address) as server:
+        is_cluster = server.info().get("cluster_enabled") == "1"
+        calls = None if is_cluster else command_calls(parse_info(server.call(("INFO", "commandstats"))))
+    if must_track:
+        with track(source, *next(iter(source.discover().items()))):
+            pass
+    return Estimate(contents.dataset.describe(), contents.dataset, calls=calls)
 
 
 def _source(source: SourceConfig, forwarder: Forwarder) -> Source:

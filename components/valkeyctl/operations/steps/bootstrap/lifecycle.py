@@ -9,11 +9,13 @@ The record in the status ConfigMap lets the next update resume after any step (A
 4. The Job reports `Started`, replaces the data, and reports `Verified`, even if `pulumi up` was killed meanwhile.
 5. The update waits for the replicas. If the primaries still have what the Job counted, it admits clients, and records
    `Complete`. Otherwise it records `Started` again.
+
+With `follow`, the Job keeps running after step 3, and the update that removes `bootstrap` does the rest. See `follow`.
 """
 
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -25,6 +27,7 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import History
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.follow import write_follow_request
 from valkeyctl.kube.records.history import EntryKind
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout, write_lockout
 from valkeyctl.kube.records.serialization import decode
@@ -34,6 +37,7 @@ from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client
 from valkeyctl.operations.steps.backup.commands import describe_created, require_template
 from valkeyctl.operations.steps.backup.diagnosis import JobError
 from valkeyctl.operations.steps.backup.runner import run_job, stop_job
+from valkeyctl.operations.steps.bootstrap.follow import Following
 from valkeyctl.operations.steps.bootstrap.lockout import Lockout, UnconfirmedError
 from valkeyctl.operations.steps.bootstrap.plan import (
     canceled,
@@ -131,6 +135,7 @@ class BootstrapPhase:
             with suppress(UnconfirmedError):  # It may have to repair a Pod first. `run` confirms the lockout again.
                 Lockout(updater.session, self.context).begin()
             self.is_locked = True
+        self.is_locked = self.is_locked or lockout is LockoutState.MOVED
 
     def run(self, updater: AnyUpdater) -> None:
         """Run or resume the bootstrap, and return when clients can use the verified data.
@@ -142,18 +147,15 @@ class BootstrapPhase:
         started_at = time.monotonic()
         # Not the stored record: any Job can report progress, and the preview has shown the planned steps.
         record = self._record or self._read()
+        if record.follows:
+            self._follow(record, lockout, updater)
+            return
         duration = "in an earlier run"
         if record.state is BootstrapState.VERIFIED:
             delete_job(self.context.api, self.desired.namespace, self._job)
         else:
-            try:
-                record = self._restore(record, lockout)
-            except ReconcileInterruptedError:
-                raise
-            except ValkeyctlError as error:
-                self.context.check_interrupted()
-                error.remedy = f"{error.remedy}\n{self._recover()}".strip()
-                raise
+            with self._recovering():
+                record = self._restore(self._lock(record, lockout))
             duration = format_duration(time.monotonic() - started_at)
         self._write(record)  # No Job can withdraw this.
         # The agents could not repair the instance meanwhile, because this update holds the Lease.
@@ -164,6 +166,33 @@ class BootstrapPhase:
         write_empty_restart(*self._scope, None)
         self._write(replace(record, state=BootstrapState.COMPLETE, positions=()))
         self._report(record, duration)
+
+    def _follow(self, record: BootstrapRecord, lockout: Lockout, updater: AnyUpdater) -> None:
+        """Return when the instance has caught up with its source, or without `bootstrap` when it has cut over."""
+        following = Following(self.desired, self.context, updater, record)
+        with self._recovering():
+            record = self._lock(record, lockout)
+            if self.desired.bootstrap is not None:
+                following.catch_up()
+                self._write(replace(record, state=BootstrapState.STARTED, has_copy=True))
+                self.context.reporter.deadline.restart()
+                updater.reconcile()
+                return
+            keys = following.cut_over()
+        write_empty_restart(*self._scope, None)
+        self._write(replace(record, state=BootstrapState.COMPLETE, keys=keys))
+
+    @contextmanager
+    def _recovering(self) -> Generator[None]:
+        """Add the state of the data to the remedy of an error."""
+        try:
+            yield
+        except ReconcileInterruptedError:
+            raise
+        except ValkeyctlError as error:
+            self.context.check_interrupted()
+            error.remedy = f"{error.remedy}\n{self._recover()}".strip()
+            raise
 
     def _require_intact(self, record: BootstrapRecord, primaries: Sequence[History]) -> None:
         """Raise ValkeyctlError, and make the next update copy again, unless the primaries have the verified data."""
@@ -179,8 +208,8 @@ class BootstrapPhase:
             remedy=recovery_options(self.desired, record),
         )
 
-    def _restore(self, planned: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
-        """Run the request for which `prepare` has checked the consent. The stored record may have changed since."""
+    def _lock(self, planned: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
+        """Do steps 2 and 3 of the request that `prepare` has checked. The stored record may have changed since."""
         desired = self.desired
         state = read_lockout(*self._scope)
         is_resumed = state is LockoutState.DISCARDABLE
@@ -193,7 +222,7 @@ class BootstrapPhase:
             origin = f"backup {backup}" if backup else planned.origin
             self.context.log(f"checked {origin}")
         lockout.begin(discardable=is_resumed)
-        if planned.was_serving:
+        if planned.was_serving and not planned.is_following:
             self.context.log("locked clients out")
         if not is_resumed:
             if not has_consent:
@@ -202,6 +231,9 @@ class BootstrapPhase:
                 planned = replace(planned, safety_backup=self._back_up())
                 self._write(planned)
             write_lockout(*self._scope, locked=True, discardable=True)
+        return planned
+
+    def _restore(self, planned: BootstrapRecord) -> BootstrapRecord:
         result = self._run_job("the bootstrap")
         backup = result["backup"] or ""
         if creator := result.get("creator"):
@@ -249,10 +281,10 @@ class BootstrapPhase:
     def _recover(self) -> str:
         """Return an instance to its clients if the failed request has changed no data. Returns a part of the remedy."""
         record = self._read()
-        if record.is_preparing and record.was_serving:
+        if record.is_preparing and (record.was_serving or record.follows):
             self._stop_jobs()
             record = self._read()
-            if record.is_preparing:
+            if record.is_preparing and record.was_serving:
                 # The record goes first: once clients write again, no attempt may rely on the safety backup.
                 self._write(canceled(record))
                 write_lockout(*self._scope, locked=False)
@@ -260,9 +292,11 @@ class BootstrapPhase:
         if record.state is not BootstrapState.STARTED:
             return ""
         self._write(record)  # No Job can withdraw this.
-        return recovery_options(self.desired, record)
+        return "" if record.follows else recovery_options(self.desired, record)
 
     def _stop_jobs(self) -> None:
+        if self._record is not None and self._record.follows:
+            write_follow_request(*self._scope, None)
         for name in (self._job, self._backup_job):
             stop_job(self.context.api, self.desired.namespace, name, self.context)
 

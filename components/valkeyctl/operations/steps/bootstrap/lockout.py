@@ -3,14 +3,14 @@
 A server enforces its ACL on every address, and a new Pod reads the lockout before its server starts (ADR 29).
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import cast
 
 from valkeyctl.backup.restore.copy import require_empty
-from valkeyctl.dataplane.auth.acl import DEFAULT
+from valkeyctl.dataplane.auth.acl import DEFAULT, RESTORE
 from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX
-from valkeyctl.dataplane.connection.client import Client
+from valkeyctl.dataplane.connection.client import Client, Dialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
@@ -18,7 +18,8 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import History, history_of
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.wait import POLL_S, Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, Poll
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.operations.inputs.session import AnySession
 
@@ -62,6 +63,10 @@ class Lockout:
         servers = self._on_all_members("replicate the restored data", require_caught_up)
         return [history_of(server.fields) for server in servers.values() if server.is_primary]
 
+    def disconnect_job(self) -> None:
+        """Close the connections of every Pod that the bootstrap Job has ever had."""
+        self._on_all_members("disconnect the Job", lambda one: one.call(("CLIENT", "KILL", "USER", RESTORE)))
+
     def end(self) -> None:
         """Admit clients, and return when every member accepts them."""
         self._write(locked=False)
@@ -78,13 +83,33 @@ class Lockout:
         write_lockout(self.session.api, ref.namespace, ref.instance, locked=locked, discardable=discardable)
 
     def _on_all_members[T](self, action: str, request: Callable[[Client], T]) -> dict[Member, T]:
-        """Repeat `request` until it succeeds on all members in one pass, and return the results."""
         session = self.session
+        return AllMembers(session.members, session.discovery, session.dialer, self.operation).confirm(action, request)
+
+
+@dataclass(frozen=True)
+class AllMembers:
+    """The members of an instance, each of which must confirm a step."""
+
+    members: Sequence[Member]
+    discovery: MemberDiscovery
+    dialer: Dialer
+    operation: Operation
+
+    def lock_clients_out(self) -> None:
+        """Return when no member has a client connection or accepts one. The lockout must be recorded first."""
+        self.confirm("lock clients out", _disconnect_clients)
+
+    def confirm[T](self, action: str, request: Callable[[Client], T]) -> dict[Member, T]:
+        """Repeat `request` until it succeeds on all members in one pass, and return the results.
+
+        Raises UnconfirmedError or KubeError.
+        """
         problems = list[str]()
-        with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
-            for _ in Poll(f"the servers to {action}", CONFIRM_TIMEOUT_S, POLL_S, self.operation):
-                replies = pool.each(session.discovery(), request)
-                results = {one: replies.get(one, ValkeyctlError("its Pod is not running")) for one in session.members}
+        with ConnectionPool(self.dialer, timeout_s=TIMEOUT_S) as pool:
+            for _ in Poll(f"the servers to {action}", CONFIRM_TIMEOUT_S, FAST_POLL_S, self.operation):
+                replies = pool.each(self.discovery(), request)
+                results = {one: replies.get(one, ValkeyctlError("its Pod is not running")) for one in self.members}
                 problems = [
                     f"{one}: {result.problem}" for one, result in results.items() if isinstance(result, ValkeyctlError)
                 ]

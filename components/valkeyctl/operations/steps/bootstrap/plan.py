@@ -34,6 +34,11 @@ def plan_bootstrap(
         record = BootstrapRecord(
             BootstrapState.COMPLETE, desired.previous_bootstrap.completed, used_tokens=desired.previous_bootstrap.tokens
         )
+    if record is None and desired.previous_bootstrap.follows and lockout is LockoutState.DISCARDABLE:
+        # Without its record, the instance must not admit clients as if it had been cut over.
+        record = BootstrapRecord(BootstrapState.STARTED, desired.previous_bootstrap.requested, follows=True)
+    if spec is None and awaits_cutover(record):
+        return record
     used = (*desired.previous_bootstrap.tokens, *(record.used_tokens if record else ()))
     unfinished = record if record and (record.is_preparing or record.state is BootstrapState.STARTED) else None
     has_new_token = spec is not None and spec.token not in ("", *used)
@@ -42,13 +47,26 @@ def plan_bootstrap(
     if spec is None or not is_requested:
         return record if unfinished is None else _withdrawn(unfinished, desired)
     tokens = tuple(dict.fromkeys(filter(None, (*used, spec.token))))
-    request = BootstrapRecord(BootstrapState.PENDING, spec.origin, token=spec.token, used_tokens=tokens)
+    request = BootstrapRecord(
+        BootstrapState.PENDING, spec.origin, token=spec.token, used_tokens=tokens, follows=spec.follow
+    )
     return replace(request, was_serving=formed) if unfinished is None else _continued(unfinished, request)
 
 
+def awaits_cutover(record: BootstrapRecord | None) -> bool:
+    """Return whether the removal of `bootstrap` is a cutover, and not the cancellation of a restore."""
+    return record is not None and record.follows and record.state is BootstrapState.STARTED
+
+
 def _continued(unfinished: BootstrapRecord, request: BootstrapRecord) -> BootstrapRecord:
+    if unfinished.is_following and not request.follows:
+        raise ChangeRefusedError(
+            f"the instance follows {unfinished.origin}, and a single copy would discard what it has",
+            where="bootstrap",
+            remedy="To cut over, remove the whole key `bootstrap`. To keep following, set `source.follow: true` again.",
+        )
     if (unfinished.origin, unfinished.token) == (request.origin, request.token):
-        return unfinished
+        return replace(unfinished, follows=request.follows)
     request = replace(request, was_serving=unfinished.was_serving)
     if unfinished.is_preparing:
         return request

@@ -1,13 +1,15 @@
 """The preview of a bootstrap: its origin, its size, and whether it fits. Read-only.
 
-The preview fails only for data that may not be replaced, or whose format is too new. Any other problem is a warning:
-the same `pulumi up` may create what is missing, and the Job repeats every check before it writes the first key.
+The preview fails only for data that may not be replaced, or whose format is too new, and for a source that cannot be
+followed. Any other problem is a warning: the same `pulumi up` may create what is missing, and the Job repeats
+every check before it writes the first key.
 """
 
 from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, encoding_settings
+from valkeyctl.backup.follow.shard import TrackingDeniedError
 from valkeyctl.backup.manifest import Creator, NewerBackupError
 from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.report import PermanentError
@@ -22,14 +24,17 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.volumes import claim_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.kube.records.follow import FollowReport
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_kubernetes_cluster, read_status
 from valkeyctl.kube.retained_state import read_retained_state
+from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs, BootstrapSpec, ClusterInputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, kube_client
 from valkeyctl.operations.observe.live_instance import find_instance
 from valkeyctl.operations.steps.bootstrap.estimate import NotReadableError, estimate
+from valkeyctl.operations.steps.bootstrap.follow_preview import cluster_warnings, describe_following
 from valkeyctl.operations.steps.bootstrap.plan import discards_data, plan_bootstrap, require_consent
 
 _CHECKED_LATER = "`pulumi up` checks that the data fits before it writes a key"
@@ -52,12 +57,16 @@ def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: boo
     record = plan_bootstrap(desired, status, lockout)
     if record is None or not record.is_active:
         is_fulfilled = record is not None and record.origin == spec.origin and spec.token in ("", record.token)
-        if is_changed and not is_fulfilled:
+        if is_changed and spec.follow:
+            log.warn(f"`bootstrap` has no effect: the instance admits clients, and no longer copies {spec.origin}")
+        elif is_changed and not is_fulfilled:
             reason = f"the token `{spec.token}` has been used" if spec.token else "it runs only once"
             log.warn(
                 f"`bootstrap` has no effect, because {reason}. To replace the data with {spec.origin}, set a new "
                 "`bootstrap.inPlace.token`."
             )
+    elif record.is_following and lockout is LockoutState.DISCARDABLE:
+        _preview_loss(desired, status and status.following, log)
     elif record.state is BootstrapState.VERIFIED:
         log.log_planned(f"admit clients to the verified copy of {record.origin}")
     else:
@@ -68,6 +77,15 @@ def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: boo
         if dataset := _preview_origin(desired, selected, log, action=action, capacity=_capacity(desired)):
             require_readable(dataset, desired.version, is_relaxed=has_relaxed_check(desired.live_settings))
         require_consent(desired, record, lockout)
+        if spec.follow:
+            log.log_planned(describe_following(spec))
+            _preview_loss(desired, status and status.following, log)
+
+
+def _preview_loss(desired: AssignmentInputs, report: FollowReport | None, log: Engine) -> None:
+    if report is not None and report.loss and desired.consent_to(Loss.REPLACED_BY_SOURCE, report.loss).is_given:
+        keys = pluralize(report.keys, "key")
+        log.log_planned(f"DATA LOSS: replace the copy ({keys}) with the source's data; {report.loss}", warn=True)
 
 
 def _retained_status(api: Api, desired: AssignmentInputs) -> InstanceStatus | None:
@@ -78,7 +96,7 @@ def _retained_status(api: Api, desired: AssignmentInputs) -> InstanceStatus | No
 
 
 def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Engine) -> None:
-    """Log the size of a source that the instance is about to follow, and whether it fits."""
+    """Log the size of a source that a standby is about to replicate, and whether it fits."""
     # A replica does not evict keys, whatever its policy.
     capacity = replace(_capacity(desired), policy="noeviction")
     spec = BootstrapSpec(origin=str(source.address), source=source)
@@ -125,7 +143,7 @@ def _preview_origin(
     try:
         api = kube_client(desired.ref)
         found = estimate(api, spec, _creator(api, desired, spec))
-    except NewerBackupError:
+    except NewerBackupError, TrackingDeniedError:
         raise
     except NotReadableError as error:
         log.log_planned(f"{action} (size unknown: {error.problem.rstrip('.')}); {_CHECKED_LATER}")
@@ -136,6 +154,9 @@ def _preview_origin(
         return None
     for warning in found.warnings:
         log.warn(warning)
+    if found.dataset is not None and found.calls is not None and isinstance(desired, ClusterInputs):
+        for warning in cluster_warnings(found.dataset, found.calls, capacity.databases or 1):
+            log.warn(warning)
     if found.dataset is None:
         log.log_planned(f"{action} ({found.summary}; size in memory unknown); {_CHECKED_LATER}")
     else:
