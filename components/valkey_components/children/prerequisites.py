@@ -17,6 +17,7 @@ from valkeyctl.kube.api.objects import with_added
 from valkeyctl.kube.labels import (
     CERT_MANAGER_API,
     OWNER_ANNOTATION,
+    SOURCE_POLICY_SUFFIX,
     agent_name,
     backup_name,
     bootstrap_name,
@@ -238,7 +239,8 @@ def _create_source_policies(children: Children, servers: Servers[Args]) -> list[
     policy = args.networking.policy
     resources: list[pulumi.Resource] = []
     if isinstance(source, InstanceSource) and source.instance and source.has_policy:
-        resources.append(children.network_policy(f"{name}-source", job_ingress_policy_spec(instance, source.instance)))
+        ingress = job_ingress_policy_spec(instance, source.instance)
+        resources.append(children.network_policy(f"{instance}{SOURCE_POLICY_SUFFIX}", ingress))
     if bootstrap is not None and args.awaits_cutover and policy.enabled:
         resources.append(children.network_policy(f"{name}-target", job_ingress_policy_spec(instance, instance)))
         if policy.egress:

@@ -114,6 +114,8 @@ LOCKOUT_KEY = "lockout"
 FOLLOW_KEY = "follow"
 #: The key of the desired-state ConfigMap that names the instance to which a cutover has moved the data.
 MOVED_KEY = "movedTo"
+#: The end of the name of the NetworkPolicy that admits an instance's bootstrap Job to a source in the same stack.
+SOURCE_POLICY_SUFFIX = "-bootstrap-source"
 #: The key of the desired-state ConfigMap with the record of overrides.
 OVERRIDES_KEY = "overrides.json"
 #: The key of the status ConfigMap with the zones of the Kubernetes nodes. The agents mount it.

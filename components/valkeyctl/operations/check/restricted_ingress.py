@@ -4,7 +4,7 @@ Policies are additive, so a port that ours open to every source would defeat a n
 such check: without `networking.policy.egress`, our policies have no egress rule.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.agent.env import EXPORTER_PORT, METRICS_PORT
@@ -12,7 +12,15 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import CLIENT_PORT, join_names
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.api.objects import Object, owner_of
-from valkeyctl.kube.labels import EXPORTER_CONTAINER, INSTANCE_LABEL, NAME_LABEL, ORDINAL_LABEL, ROLE_LABEL, SHARD_LABEL
+from valkeyctl.kube.labels import (
+    EXPORTER_CONTAINER,
+    INSTANCE_LABEL,
+    NAME_LABEL,
+    ORDINAL_LABEL,
+    ROLE_LABEL,
+    SHARD_LABEL,
+    SOURCE_POLICY_SUFFIX,
+)
 from valkeyctl.kube.network_policies import IngressPolicy, keys_of, read_ingress_policies
 from valkeyctl.kube.pods.selectors import Labels, selects
 from valkeyctl.operations.inputs.change import Change
@@ -78,7 +86,7 @@ def refuse_widening(change: Change) -> None:
         return
     if all(owner_of(item) in new.owners for ref, item in change.listed.items() if ref.kind == "NetworkPolicy"):
         return
-    others = [policy for policy in read_ingress_policies(new.api, new.namespace) if policy.owner not in new.owners]
+    others = [policy for policy in read_ingress_policies(new.api, new.namespace) if not _is_own(policy, new.owners)]
     targets = [Target.of(dict(pod.template)) for pod in new.pod_templates]
     found = {key: {name for one in targets for name in one.restrictions(key, others)} for key in new.open_ingress}
     if widened := [key for key, names in found.items() if names]:
@@ -89,6 +97,13 @@ def refuse_widening(change: Change) -> None:
             cause=f"its Pods are selected by NetworkPolicy {join_names(names)}, and policies add up",
             remedy=_remedy(widened, is_exposed=new.access is not None),
         )
+
+
+def _is_own(policy: IngressPolicy, owners: Collection[str]) -> bool:
+    """Return whether a policy is the instance's, or only admits the Job of an instance in its stack that copies it."""
+    stacks = {owner.rpartition("/")[0] for owner in owners}
+    is_for_copy = policy.name.endswith(SOURCE_POLICY_SUFFIX) and policy.owner.rpartition("/")[0] in stacks
+    return policy.owner in owners or is_for_copy
 
 
 def _remedy(keys: Sequence[str], *, is_exposed: bool) -> str:

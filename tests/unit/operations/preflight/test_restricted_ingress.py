@@ -47,6 +47,12 @@ def test_default_deny_requires_clients_and_scrapers(fake: FakeApi, architecture:
     assert required_keys(inputs(fake, architecture)) == BOTH
 
 
+@pytest.mark.parametrize(("owner", "required"), [(f"{OWNER.rpartition('/')[0]}/grown", []), ("a/b/other/grown", BOTH)])
+def test_policy_of_a_move_within_the_stack_restricts_nothing(fake: FakeApi, owner: str, required: list[str]) -> None:
+    put_policy(fake, "grown-bootstrap-source", owner, podSelector=THE_INSTANCE, ingress=[{"from": WEB}])
+    assert required_keys(inputs(fake)) == required
+
+
 def test_policy_that_comes_later_fails_the_preview_of_an_unchanged_spec(fake: FakeApi) -> None:
     put_policy(fake, "deny")
     refusal = refusals(inputs(fake), inputs(fake))
