@@ -127,7 +127,7 @@ _JOB_POD = PodAllowance(
             ),
             fields=("command", "args"),
             variables=(
-                *("INSTANCE", "INSTANCE_OWNER", "BACKUP_*", "STORAGE_*", "HTTPS_PROXY", "NO_PROXY"),
+                *("INSTANCE", "INSTANCE_OWNER", "JOB_NAME", "BACKUP_*", "STORAGE_*", "HTTPS_PROXY", "NO_PROXY"),
                 *("RCLONE_*_ENDPOINT", "RCLONE_S3_PROVIDER", "RCLONE_S3_REGION"),
                 *("RCLONE_S3_SERVER_SIDE_ENCRYPTION", "RCLONE_S3_SSE_KMS_KEY_ID"),
             ),
