@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pulumi
 import pytest
 
 from tests.support.budget import variants
@@ -118,5 +119,5 @@ def test_sentinels_get_the_tls_protocols_and_ciphers(architecture: str) -> None:
 
 
 def test_sentinels_accept_no_other_setting() -> None:
-    with pytest.raises(ValueError, match="cannot have port"):
+    with pytest.raises(pulumi.RunError, match="cannot have port"):
         SentinelArgs(config={"port": "1"})

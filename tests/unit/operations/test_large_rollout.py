@@ -35,7 +35,7 @@ from valkeyctl.operations.plan.rollout_model import (
     RolloutOptions,
     default_parallel_shards,
 )
-from valkeyctl.operations.steps.rollout import evict
+from valkeyctl.operations.steps.rollout import evict, execute
 from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.evict import PodReplacer
 from valkeyctl.operations.steps.rollout.execute import Rollout
@@ -74,6 +74,7 @@ class LargeCluster(Rollout[ClusterSpec, ClusterView, Action]):
         monkeypatch.setattr(volumes, "read_pod_states", self._read_pods)
         monkeypatch.setattr(evict, "evict", self._evict)
         monkeypatch.setattr(evict, "delete_pod", self._delete)
+        monkeypatch.setattr(execute, "read_avoided_nodes", lambda *_: frozenset())
         self.deadline = deadline.Deadline.after(TIMEOUT_S)
         session = SimpleNamespace(
             discovery=Mock(api=Mock(items=Mock(return_value=[])), namespace="valkey", pods=list, workloads=list),

@@ -54,6 +54,10 @@ PROGRAM_ONLY = {
     "quorum above Sentinel count": "depends on how many Sentinels there are",
     "quorum of a minority": "depends on how many Sentinels there are",
     "Sentinel memory limit too low": "arithmetic on quantities",
+    "agent's image with an older Python": "compares the version in a tag",
+    "invalid labels of Pods": "Kubernetes' syntax of labels",
+    "invalid label of Jobs": "Kubernetes' syntax of labels",
+    "invalid annotation keys": "Kubernetes' syntax of labels",
     "contradictory tolerations": "depends on the operator",
     "tolerationSeconds without NoExecute": "depends on the effect",
 }
