@@ -101,6 +101,7 @@ class Agent:
             monitor=StubMonitor(env.fleet, member),
             password=PASSWORD.encode,
             api=lambda: api,
+            with_own_api=lambda: self.local,
         )
         self.worker, self._policy = Worker(self.stopping), ClusterReconcilePolicy(self.environment)
         leader = Leader(self.local, self.peers, self._policy)

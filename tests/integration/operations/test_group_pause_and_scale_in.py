@@ -90,7 +90,7 @@ def test_change_to_or_from_cluster_is_refused_in_preview(
     (failure,) = PreflightProvider().check({}, preflight_inputs(env, architecture=architecture)).failures
     assert f"cannot change sessions from {before} to {architecture or 'cluster'}" in failure.reason
     assert "create a new instance" in failure.reason
-    assert "copy the data" in failure.reason
+    assert "{instance: sessions, follow: true}" in failure.reason
 
 
 USER_SECRET = {"secretName": "mine", "key": "password"}

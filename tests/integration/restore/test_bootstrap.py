@@ -202,7 +202,7 @@ def test_job_that_wakes_up_after_its_successor_deletes_nothing(
 
 @pytest.fixture
 def damaged(stage: Stage, origin: Servers) -> Stage:
-    """Return a Ready instance with one key, whose spec requests the latest backup in place, with consent."""
+    """Return a Ready instance with one key, whose spec requests the latest backup in place."""
     stage.env.create()
     stage.execute("SET", "current", "value")
     store_backup(origin, stage.pod.storage)
@@ -298,6 +298,7 @@ def test_report_of_another_job_does_not_change_what_was_previewed(
 
     origin.write(("SET", "newer", "value"))
     store_backup(origin, damaged.pod.storage, NEWER_BACKUP)
+    damaged.consent()
     monkeypatch.setattr(lifecycle, "write_bootstrap", write_and_forge)
     if refusal := {"Started": "cannot be backed up", "Verified": "did nothing"}.get(state):
         with pytest.raises(ValkeyctlError, match=refusal):
