@@ -5,6 +5,7 @@ import io
 import select
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from http.client import HTTPConnection
 
@@ -178,8 +179,10 @@ def test_a_slow_client_is_dropped_at_the_deadline(
     server: Server, monkeypatch: pytest.MonkeyPatch, start: bytes
 ) -> None:
     monkeypatch.setattr(http, "TIMEOUT_S", 0.5)
+    connected_at = time.monotonic()
     with server.connect(start) as client:
         assert drip(client)
+    assert time.monotonic() - connected_at >= http.TIMEOUT_S
 
 
 def test_a_route_may_take_longer_than_the_deadline(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -239,7 +242,9 @@ def test_the_client_gives_up_on_a_slow_peer_at_the_deadline(start: bytes) -> Non
         dropped.append(drip(connection))
 
     with fake_peer(respond) as address:
+        sent_at = time.monotonic()
         assert send_all({"peer": (address, Request("GET", "/"))}, 1.0) == {}
+        assert time.monotonic() - sent_at >= 1.0
     assert dropped == [True]
 
 
