@@ -1,0 +1,315 @@
+"""The commands of `valkeyctl backup`."""
+
+import os
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from valkeyctl.backup.names import KEEP_DAYS, LATEST
+from valkeyctl.cli.commands.common import connect_api, exit_on_error, find_one, print_json
+from valkeyctl.cli.options import (
+    ConfigFile,
+    Context,
+    Destination,
+    Instance,
+    Json,
+    Kubeconfig,
+    Namespace,
+    OptionalInstance,
+    Yes,
+    parse_life,
+    validate_backup,
+    validate_name,
+    validate_named_backup,
+    validate_pattern,
+    validate_series,
+)
+lazy from valkeyctl.cli import destination as local
+lazy from valkeyctl.cli.backups import (
+    backups_with_progress,
+    console_output,
+    print_backups,
+    print_created,
+    print_verified,
+)
+lazy from valkeyctl.cli.confirmation import confirm
+lazy from valkeyctl.cli.destination import LocalBackups
+lazy from valkeyctl.cli.download import download_backup
+lazy from valkeyctl.cli.restore_keys import describe_restored, restore_keys
+lazy from valkeyctl.cli.tables import camel_case
+lazy from valkeyctl.cli.upload.files import local_data
+lazy from valkeyctl.cli.upload.objects import new_target
+lazy from valkeyctl.cli.upload.result import bootstrap_spec, describe_removal, spec_lines
+lazy from valkeyctl.cli.upload.transfer import upload
+lazy from valkeyctl.dataplane.errors import ValkeyctlError
+lazy from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
+lazy from valkeyctl.operations.steps.backup.commands import Backups, KeySelection, describe_contents
+
+app = typer.Typer(no_args_is_help=True, description="Take, inspect, use and delete backups.")
+
+
+@app.command("create")
+def create_backup(
+    instance: Instance,
+    *,
+    adopt: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SERIES",
+            callback=validate_series,
+            description="Continue the series of an instance that is permanently gone. "
+            "Retention then deletes its backups too.",
+        ),
+    ] = None,
+    keep_for: Annotated[
+        int | None,
+        typer.Option(
+            parser=parse_life,
+            metavar="DURATION",
+            description=f"How long to keep the backup at least, such as 12h or 90d. Default: {KEEP_DAYS}d, or "
+            "`retention.maxAgeDays` if that is less.",
+        ),
+    ] = None,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Take a backup now and wait for it. It has a life of its own, and expires no scheduled backup."""
+    with exit_on_error():
+        found = find_one(instance, namespace, kubeconfig, context)
+        if found.desired.paused:
+            raise ValkeyctlError(
+                "cannot back up a paused instance", where=instance, remedy="Remove `paused`, and run `pulumi up`."
+            )
+        with backups_with_progress(found.api, found.namespace, instance) as backups:
+            result = backups.create(adopt, keep_for)
+    (print_json if json_output else print_created)(result)
+
+
+@app.command("list")
+def list_backups(
+    instance: OptionalInstance = None,
+    *,
+    config_file: ConfigFile = None,
+    destination: Destination = None,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """List the complete backups in the instance's destination, oldest first."""
+    with (
+        exit_on_error(),
+        _stored_backups(
+            instance, namespace, config_file, destination, kubeconfig=kubeconfig, context=context
+        ) as backups,
+    ):
+        result = backups.list()
+    (print_json if json_output else print_backups)(result)
+
+
+@app.command("verify")
+def verify_backup(
+    instance: OptionalInstance = None,
+    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the backup.")] = LATEST,
+    *,
+    config_file: ConfigFile = None,
+    destination: Destination = None,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Check a backup's checksums, and load its files into a scratch server. Exits with 1 if that fails."""
+    if destination and instance and name == LATEST:  # The only argument is the name of the backup.
+        name = instance
+        instance = None
+    with (
+        exit_on_error(),
+        _stored_backups(
+            instance, namespace, config_file, destination, kubeconfig=kubeconfig, context=context
+        ) as backups,
+    ):
+        result = backups.verify(name)
+    (print_json if json_output else print_verified)(result)
+
+
+@app.command("download")
+def download(
+    instance: OptionalInstance = None,
+    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the backup.")] = LATEST,
+    *,
+    to: Annotated[Path, typer.Option(metavar="FOLDER", description="The folder that gets the backup's directory.")],
+    config_file: ConfigFile = None,
+    destination: Destination = None,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Copy a backup's manifest and RDB files to this machine, and check their checksums."""
+    if destination and instance and name == LATEST:  # The only argument is the name of the backup.
+        name = instance
+        instance = None
+    with (
+        exit_on_error(),
+        _stored_backups(
+            instance, namespace, config_file, destination, kubeconfig=kubeconfig, context=context
+        ) as backups,
+    ):
+        try:
+            result = download_backup(backups, name, to)
+        except KeyboardInterrupt:  # Unlike the Jobs of the other commands, this one does not continue.
+            raise typer.Abort from None
+    if json_output:
+        print_json(camel_case(asdict(result)))
+    else:
+        contents = describe_contents(result.keys, sum(file.size_bytes for file in result.files))
+        typer.echo(f"Downloaded backup {result.backup} of {result.creator} to {result.directory}: {contents}.")
+
+
+@app.command("upload")
+def upload_backup(
+    path: Annotated[Path, typer.Argument(description="An RDB file, which may be compressed, or a backup's folder.")],
+    *,
+    namespace: Annotated[
+        str,
+        typer.Option(
+            "--namespace",
+            "-n",
+            callback=validate_name,
+            description="The instance's namespace. It is created if missing.",
+        ),
+    ] = DEFAULT_NAMESPACE,
+    storage_class: Annotated[
+        str | None, typer.Option(description="The PVC's class. Default: the default class.")
+    ] = None,
+    size: Annotated[str | None, typer.Option(description="The PVC's size. Default: enough for the files.")] = None,
+    image: Annotated[str | None, typer.Option(description="An image with Python. Default: the agent's.")] = None,
+    yes: Yes = False,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Copy an RDB file or a downloaded backup to a new PVC, and print the `bootstrap` key that restores it."""
+    with exit_on_error(), ExitStack() as cleanup:
+        with console_output() as output:
+            data = cleanup.enter_context(local_data(path, output))
+        target = new_target(data, namespace, size=size, storage_class=storage_class, image=image)
+        api = connect_api(kubeconfig, context)
+        claim = f"the new PVC {target.name} ({target.storage}) in namespace {namespace}"
+        confirm(f"This copies {data} to {claim}, in {api.target.origin}.", yes=yes)
+        with console_output() as output:
+            is_new_namespace = upload(api, data, target, output)
+    typer.echo("Uploaded and verified. Add this to the instance's spec:", err=True)
+    if json_output:
+        print_json(bootstrap_spec(data, target))
+    else:
+        typer.echo(spec_lines(data, target))
+    typer.echo(describe_removal(target, kubeconfig, context, is_new_namespace=is_new_namespace), err=True)
+
+
+@app.command("restore-keys")
+def restore_keys_of_backup(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the backup.")] = LATEST,
+    *,
+    match: Annotated[
+        str,
+        typer.Option(metavar="PATTERN", callback=validate_pattern, description="The keys, as for SCAN: 'shop:*'."),
+    ],
+    overwrite: Annotated[bool, typer.Option("--overwrite", description="Also replace the keys that exist.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", description="Only count the keys.")] = False,
+    yes: Yes = False,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Restore the missing keys that match a pattern into the running instance, with their TTLs."""
+    with exit_on_error():
+        found = find_one(instance, namespace, kubeconfig, context)
+        result = restore_keys(found, KeySelection(name, os.fsencode(match), overwrite), dry_run=dry_run, yes=yes)
+    if json_output:
+        print_json(result)
+    else:
+        typer.echo(describe_restored(result))
+
+
+@app.command("release")
+def release_backup(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the held backup.")],
+    *,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Accept a drop in size: let retention delete the backup before it, and let `latest` select those after it."""
+    with exit_on_error():
+        found = find_one(instance, namespace, kubeconfig, context)
+        with backups_with_progress(found.api, found.namespace, instance) as backups:
+            backups.release(name)
+    typer.echo(f"Released backup {name}. Retention applies to it from the next backup on.")
+
+
+@app.command("delete")
+def delete_backup(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(callback=validate_named_backup, description="The name of the backup.")],
+    *,
+    yes: Yes = False,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Delete one of the instance's backups, unless it is held or the only one."""
+    with exit_on_error():
+        found = find_one(instance, namespace, kubeconfig, context)
+        confirm(f"Backup {name} of {found.namespace}/{instance} will be deleted permanently.", yes=yes)
+        with backups_with_progress(found.api, found.namespace, instance) as backups:
+            result = backups.delete(name)
+    typer.echo(f"Deleted backup {name}: {describe_contents(result['keys'], result['sizeBytes'])}.")
+
+
+@contextmanager
+def _stored_backups(
+    instance: str | None,
+    namespace: str | None,
+    config_file: Path | None,
+    destination: str | None,
+    *,
+    kubeconfig: str | None,
+    context: str | None,
+) -> Generator[Backups | LocalBackups]:
+    """Yield the backups that the options select. If the instance is gone, the only stack that declares it is used."""
+    if bool(instance) == bool(destination) or (destination and config_file):
+        raise typer.BadParameter("pass either an instance, optionally with --config-file, or --destination.")
+    if instance and config_file is None:
+        try:
+            found = find_one(instance, namespace, kubeconfig, context)
+        except ValkeyctlError as error:
+            stacks = local.find_in_stacks(instance, namespace)
+            if len(stacks) != 1:
+                error.remedy += (
+                    " For a lost instance, pass `--config-file stacks/Pulumi.<stack>.yaml` or `--destination`."
+                )
+                raise
+            config_file = stacks[0].file
+            typer.echo(f"{error.what.rstrip('.')}. Using the destination in {config_file}.", err=True)
+        else:
+            with backups_with_progress(found.api, found.namespace, instance) as backups:
+                yield backups
+            return
+    with console_output() as output, ExitStack() as cleanup:
+        if instance and config_file:
+            configured = local.ConfiguredInstance.read(config_file, instance)
+            storage = local.open_configured(configured, kubeconfig, context, cleanup, output)
+            yield LocalBackups(storage, output, configured.creator)
+        else:
+            yield LocalBackups(local.open_destination(destination or ""), output)
