@@ -33,7 +33,7 @@ MISTAKES: dict[str, tuple[dict[str, Any], str, str]] = {
 }
 #: The refused spec, and facts that the error must contain.
 UNSAFE_CHANGES: dict[str, tuple[dict[str, Any], tuple[str, ...]]] = {
-    "other-architecture": ({"architecture": "replica", "persistence": False}, ("cluster", "replica", "copy the data")),
+    "other-architecture": ({"architecture": "replica", "persistence": False}, ("cluster", "replica", "follow: true")),
     "restart-of-the-only-copy": ({**SPEC, "restart": "now", "allowDowntime": True}, ("only copy", "allowDataLoss")),
     "no-room-for-a-temporary-replica": (
         {**SPEC, "resources": {"requests": {"cpu": "100"}}, "timeoutSeconds": 10},
