@@ -21,7 +21,7 @@ from valkeyctl.kube.labels import (
     replicas_service_name,
 )
 from valkeyctl.kube.managed_fields import ManualChange, comparable_changes, manual_changes, recreators
-from valkeyctl.kube.ownership import ObjectRef, kind_path, list_metadata
+from valkeyctl.kube.ownership import CLUSTER_SCOPED, ObjectRef, kind_path, list_metadata
 from valkeyctl.kube.revert_dry_run import effective_changes
 from valkeyctl.kube.stray_endpoints import find_stray_slices
 from valkeyctl.operations.steps.manual_changes import describe, describe_writers
@@ -50,7 +50,7 @@ _POD_SUFFIX = re.compile(r"-(?:s(?P<shard>\d+)|sentinel)-(?P<ordinal>\d+)")
 def change_conditions(api: Api, namespace: str, instance: str, owner: str) -> list[Condition]:
     """Return a false condition for each object of `owner` with manual changes. Needs no permission to write.
 
-    One unknown condition names the kinds that cannot be listed, and one the objects that were recreated.
+    One unknown condition names the namespaced kinds that cannot be listed, and one the objects that were recreated.
     """
     kinds = [(api_version, kind) for api_version, names in KINDS.items() for kind in names]
     with ThreadPoolExecutor(max_workers=len(kinds)) as pool:
@@ -66,7 +66,8 @@ def change_conditions(api: Api, namespace: str, instance: str, owner: str) -> li
     if recreated := {ref: managers for ref, item in objects.items() if (managers := recreators(item))}:
         message = f"cannot check {describe_writers(recreated)}. Run `pulumi up` to take back these objects"
         conditions.append(Condition(OBJECTS_UNCHANGED, Status.UNKNOWN, "Recreated", message))
-    if unlisted := [kind for (_, kind), found in listed.items() if found is None]:
+    # No Role can grant the cluster-scoped kinds, and few instances have them, so this would be a permanent warning.
+    if unlisted := [kind for (_, kind), found in listed.items() if found is None and kind not in CLUSTER_SCOPED]:
         message = f"cannot list these kinds to check them for manual changes: {', '.join(unlisted)}"
         conditions.append(Condition(OBJECTS_UNCHANGED, Status.UNKNOWN, "NotListed", message))
     return conditions

@@ -324,3 +324,9 @@ def test_update_sees_an_old_pod_behind_a_default_but_rolls_out_no_edit(
     disown_template_defaults(api, "valkey", discovery.workloads())
     states = read_pod_states(discovery, [Member(0, 0), Member(0, 1)])
     assert [state.outdated for state in states] == [is_default, False]
+
+
+@pytest.mark.parametrize(("forbidden", "reasons"), [("/admissionregistration", []), ("/policy/", ["NotListed"])])
+def test_status_expects_only_the_permissions_of_a_role(fake: FakeApi, api: Api, forbidden: str, reasons: list[str]):
+    fake.fault = lambda _method, path: 403 if forbidden in path else None
+    assert [one.reason for one in change_conditions(api, "valkey", "sessions", OWNER)] == reasons
