@@ -19,7 +19,7 @@ from tests.support.timeouts import LONG_WAIT_S
 from tests.unit.kube.pod_builders import labels
 from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.agent.server.client import connect_authenticated
-from valkeyctl.cli.collect import FoundInstance
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.roles.replacement import replace_member
 from valkeyctl.cli.roles.session import open_session
 from valkeyctl.cli.roles.switchover import SwitchoverOptions, switch_over

@@ -16,7 +16,8 @@ from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT, Server
 from tests.support.certificates import Authority
 from tests.support.consent import printed_code
-from valkeyctl.cli.collect import find_instances, overview
+from valkeyctl.cli.collect import overview
+from valkeyctl.cli.lookup import find_instances
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import read_primary_lease

@@ -23,8 +23,9 @@ from tests.support.metrics import scrape
 from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.agent.source.report import SourceReport
-from valkeyctl.cli.collect import Overview, find_instances, overview
+from valkeyctl.cli.collect import Overview, overview
 from valkeyctl.cli.connect import select_pod
+from valkeyctl.cli.lookup import find_instances
 from valkeyctl.cli.members import SourceOverview
 from valkeyctl.dataplane.auth.acl import ADMIN
 from valkeyctl.dataplane.errors import ValkeyctlError

@@ -9,7 +9,8 @@ from unittest.mock import patch
 
 from tests.large_cluster.instance import Instance, spec_of
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, Node, Servers, formed
-from valkeyctl.cli.collect import Overview, find_instances, overview
+from valkeyctl.cli.collect import Overview, overview
+from valkeyctl.cli.lookup import find_instances
 from valkeyctl.cli.tables import print_overviews
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster

@@ -32,4 +32,4 @@ def main(
         bool, typer.Option("--version", callback=_print_version, description="Print the version.")
     ] = False,
 ) -> None:
-    """Inspect and back up Valkey instances on Kubernetes."""
+    """Inspect, repair and back up Valkey instances on Kubernetes. In an incident, see docs/how-to/on-call.md."""

@@ -16,8 +16,9 @@ from typing import Any, cast
 
 import yaml
 
-from valkeyctl.cli.collect import FoundInstance, overview
+from valkeyctl.cli.collect import overview
 from valkeyctl.cli.logs import InstanceLogs, instance_selector
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.tables import as_json
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError

@@ -5,9 +5,9 @@ from typing import Any
 
 from valkeyctl.backup.names import LATEST
 from valkeyctl.cli.backups import backups_with_progress
-from valkeyctl.cli.collect import FoundInstance
 from valkeyctl.cli.confirmation import confirm
 from valkeyctl.cli.load.slow_log import escape
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import Operation

@@ -1,7 +1,8 @@
 """The data of `valkeyctl status` for a replication group of Valkey processes."""
 
 from tests.integration.providers.replication_env import GroupEnv
-from valkeyctl.cli.collect import Overview, find_instances, overview
+from valkeyctl.cli.collect import Overview, overview
+from valkeyctl.cli.lookup import find_instances
 from valkeyctl.kube.api.client import connect
 
 

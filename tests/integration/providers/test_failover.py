@@ -27,7 +27,8 @@ from tests.integration.providers.replication_env import (
 from tests.support.consent import new_code
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
-from valkeyctl.cli.collect import find_instances, overview
+from valkeyctl.cli.collect import overview
+from valkeyctl.cli.lookup import find_instances
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S

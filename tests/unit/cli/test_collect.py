@@ -26,7 +26,8 @@ from tests.unit.kube.pod_builders import (
     workload,
 )
 from valkeyctl.agent.files import USERS
-from valkeyctl.cli.collect import Overview, find_instances
+from valkeyctl.cli.collect import Overview
+from valkeyctl.cli.lookup import find_instances
 from valkeyctl.cli.main import app
 from valkeyctl.cli.tables import _detail_lines, exit_code_of
 from valkeyctl.dataplane.model import Member

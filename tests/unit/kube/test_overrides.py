@@ -88,3 +88,17 @@ def test_an_invalid_record_is_an_error(hold, old, new):
     text = render_overrides(Overrides((hold,))).replace(old, new)
     with pytest.raises(DesiredStateError, match=OVERRIDES_KEY):
         parse_overrides({"data": {OVERRIDES_KEY: text}})
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "shown"),
+    [
+        ("maxmemory", str(200 << 20), "200mb"),
+        ("maxmemory", str(3 << 30), "3gb"),
+        ("maxmemory", "200000000", "200000000"),
+        ("maxmemory", "0", "0"),
+        ("maxclients", str(1 << 20), "1048576"),
+    ],
+)
+def test_a_memory_size_is_shown_in_a_unit_that_keeps_it_exact(hold, name, value, shown):
+    assert replace(hold, kind=OverrideKind.SETTING, subject=name, value=value).effect == f"{name} '{shown}'"

@@ -11,7 +11,8 @@ from tests.support.operation import ProgressLog
 from tests.unit.dataplane.cluster import views as cluster_views
 from tests.unit.dataplane.replication.views import DOWN, SPEC, A, B, C, change, formed, unreachable
 from tests.unit.operations.rollout_world import pod_of, spec_of
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.cli.roles.switchover import require_no_obstacle
+from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.placement.primaries import majority_switchovers
 from valkeyctl.dataplane.placement.spread import ShardRoles, spread
@@ -85,6 +86,20 @@ def test_switchover_off_a_node_skips_the_replicas_there(view):
     assert "same node" in planner(view, dict.fromkeys(NODES, "a"), "a").off_node("a").obstacles[0]
     assert planner(view).off_node("b").moves == ()
     assert "primary" in planner(unreachable(view, A)).off_node("a").obstacles[0]
+
+
+def test_refusal_says_how_to_lift_the_avoidance_of_a_node(view):
+    session = SimpleNamespace(is_cluster=False, found=SimpleNamespace(instance="cache"))
+
+    def remedy(plan):
+        with pytest.raises(ChangeRefusedError) as raised:
+            require_no_obstacle(session, plan)
+        return raised.value.remedy
+
+    assert "override end cache node/b`" in remedy(planner(view, avoided="b").to_member(B))
+    assert "override end cache node/b`" in remedy(planner(view, avoided="bc").from_primaries([0]))
+    assert "override" not in remedy(planner(change(view, B, link=DOWN), avoided="b").to_member(B))
+    assert "override" not in remedy(planner(view, dict.fromkeys(NODES, "a"), "a").off_node("a"))
 
 
 def obstacle(view, member, states=None, **options):

@@ -24,6 +24,10 @@ from valkeyctl.kube.records.history import EntryKind, HistoryEntry, Promotion
 
 API_TIMEOUT_S = 2.0
 _PLANNED = "planned"
+_SECOND_PRIMARY = (
+    "promoted while the primary accepted writes, as by REPLICAOF NO ONE; this may have been undone, "
+    "see `valkeyctl status`"
+)
 _NO_STREAM = "0" * 40
 
 
@@ -102,7 +106,7 @@ class PromotionRecorder:
         local = self._local.with_own_api()
         if entry.kind is EntryKind.SWITCHOVER and old_primary is not None:
             if self._accepts_writes(old_primary):
-                entry = replace(entry, kind=EntryKind.FAILOVER, message="promoted while the primary accepted writes")
+                entry = replace(entry, kind=EntryKind.FAILOVER, message=_SECOND_PRIMARY)
             elif occasion := _occasion(local, old_primary):
                 entry = replace(entry, message=f"{_PLANNED}, {occasion}")
         history.store(local, entry)

@@ -10,7 +10,7 @@ import typer
 from rich.console import Console
 from rich.text import Text
 
-lazy from valkeyctl.cli.collect import FoundInstance, find_instances, not_found_message
+lazy from valkeyctl.cli.lookup import FoundInstance, find_instances, not_found_message
 lazy from valkeyctl.dataplane.errors import ValkeyctlError
 lazy from valkeyctl.kube.api.client import Api, connect
 

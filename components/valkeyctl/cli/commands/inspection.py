@@ -23,7 +23,7 @@ from valkeyctl.cli.options import (
     validate_name,
     validate_stack,
 )
-lazy from valkeyctl.cli.collect import Overview, find_instances, not_found_message, overview, overviews
+lazy from valkeyctl.cli.collect import Overview, overview, overviews
 lazy from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
 lazy from valkeyctl.cli.doctor import Level, diagnose, print_findings
 lazy from valkeyctl.cli.history import history_as_json, print_history
@@ -33,6 +33,7 @@ lazy from valkeyctl.cli.load.sample import connections
 lazy from valkeyctl.cli.load.stack_config import configured_slots, set_slots
 lazy from valkeyctl.cli.load.top import Top
 lazy from valkeyctl.cli.logs import InstanceLogs, print_log
+lazy from valkeyctl.cli.lookup import find_instances, not_found_message
 lazy from valkeyctl.cli.report import Report
 lazy from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, camel_case, exit_code_of, print_overviews
 lazy from valkeyctl.dataplane.errors import ValkeyctlError

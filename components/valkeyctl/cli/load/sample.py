@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from itertools import product
 from typing import cast
 
-from valkeyctl.cli.collect import FoundInstance
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.connection.client import Client, raise_errors

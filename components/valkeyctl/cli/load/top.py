@@ -5,11 +5,11 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from valkeyctl.cli.collect import FoundInstance
 from valkeyctl.cli.load.clients import ClientGroup, PodNames, largest_groups
 from valkeyctl.cli.load.keys import KeyReport, sample_keys
 from valkeyctl.cli.load.sample import SLOT_STATS_SETTING, Sample, ServerSample, take_sample
 from valkeyctl.cli.load.slow_log import Activity, SlowCommand, application_entries, read_activity, slowest_commands
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.model import Endpoint, Member, join_names, pod_name
 from valkeyctl.kube.api.objects import Object

@@ -2,8 +2,8 @@
 
 import typer
 
-from valkeyctl.cli.collect import FoundInstance
 from valkeyctl.cli.confirmation import confirm
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.overrides.eviction import predict_loss, require_consent
 from valkeyctl.cli.overrides.record import read_in_force, record_end
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool

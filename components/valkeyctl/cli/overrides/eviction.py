@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from valkeyctl.cli.collect import FoundInstance
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.dataplane.cluster.slots.capacity import OverfullShard, capacity_warning, describe_overfull
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.directives.eviction import DEFAULT_POLICY, would_lose_data

@@ -5,8 +5,8 @@ from datetime import timedelta
 
 import typer
 
-from valkeyctl.cli.collect import FoundInstance
 from valkeyctl.cli.confirmation import confirm
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.overrides.record import record_start, running_repair, running_update
 from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.wait import Poll
@@ -53,6 +53,7 @@ def describe_hold(desired: DesiredState) -> Iterator[str]:
     yield "  - The memory guard, which can delay writes, and the end of a script that blocks a primary."
     yield "  - Password changes. One that reloads the ACL also undoes ACL SETUSER."
     yield "When the hold ends, the agents undo every manual change that differs from the spec."
+    yield "A setting that the spec lacks is not undone: it stays on that member until it restarts."
 
 
 def _describe_failover(desired: DesiredState) -> Iterator[str]:

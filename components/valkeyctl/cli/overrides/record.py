@@ -4,7 +4,7 @@ from functools import partial
 
 import typer
 
-from valkeyctl.cli.collect import FoundInstance
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.leases.reconcile import held_by, is_held_by_agent

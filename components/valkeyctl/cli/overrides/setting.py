@@ -8,8 +8,8 @@ from functools import partial
 import typer
 
 from valkeyctl.agent.files import LIVE
-from valkeyctl.cli.collect import FoundInstance
 from valkeyctl.cli.confirmation import confirm
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.overrides.eviction import predict_loss, require_consent
 from valkeyctl.cli.overrides.record import read_in_force, record_start, running_update
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
@@ -25,7 +25,13 @@ from valkeyctl.dataplane.settings import changed_settings, read_directives, same
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import CLUSTER, config_name
-from valkeyctl.kube.records.overrides import Override, OverrideKind, check_overrides_supported, new_override
+from valkeyctl.kube.records.overrides import (
+    Override,
+    OverrideKind,
+    check_overrides_supported,
+    new_override,
+    quote_setting,
+)
 from valkeyctl.operations.observe.limits import read_limits
 from valkeyctl.operations.observe.overrides import config_of
 from valkeyctl.operations.steps.config.dry_run import dry_run_setting
@@ -63,9 +69,10 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
     with ConnectionPool(found.dialer(transport), timeout_s=STATUS_TIMEOUT_S) as pool:
         current = previous.value if previous else usual
         loss = _loss_of(found, pool, name, value) if tightens(name, current, value) else ""
+        change = f"from {quote_setting(name, current)} to {quote_setting(name, value)}"
         lines = (
-            f"This changes {name} from {current!r} to {value!r} on all members of {found.namespace}/{found.instance}.",
-            f"After {format_age(request.duration.total_seconds())}, it returns to {usual!r}.",
+            f"This changes {name} {change} on all members of {found.namespace}/{found.instance}.",
+            f"After {format_age(request.duration.total_seconds())}, it returns to {quote_setting(name, usual)}.",
             *require_consent(loss, allow_data_loss=request.allow_data_loss),
             *_warnings(name, value, usual, target.memory_limit),
         )
@@ -84,7 +91,7 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
     if absent := [str(member) for member in found.desired.members if member not in applied]:
         typer.echo(f"warning: no reply from {join_names(absent)}. A member gets the setting when it returns.", err=True)
     typer.echo(
-        f"Recorded {name} {value!r} until {setting.expires}, and confirmed it on {pluralize(len(applied), 'member')}. "
+        f"Recorded {setting.effect} until {setting.expires}, and confirmed it on {pluralize(len(applied), 'member')}. "
         f"To keep it, put it under `config` in the spec. To end it sooner, run `{setting.end_command(found.instance)}`."
     )
 

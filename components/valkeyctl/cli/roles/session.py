@@ -12,8 +12,8 @@ from functools import partial
 
 import typer
 
-from valkeyctl.cli.collect import FoundInstance, observe_group
 from valkeyctl.cli.confirmation import confirm
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Dialer
@@ -35,6 +35,7 @@ from valkeyctl.kube.records.history import EntryKind, HistoryEntry, append_histo
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S
 from valkeyctl.operations.plan.rollout_model import ObservedCluster, ObservedGroup, ObservedInstance, Pods, rollout_pods
 from valkeyctl.operations.plan.switchover import TargetPlanner
+lazy from valkeyctl.cli.collect import observe_group
 
 
 class _Output(Operation):

@@ -127,8 +127,15 @@ def require_no_obstacle(session: Session, plan: SwitchoverPlan) -> None:
             f"cannot switch over in shard {shards}" if session.is_cluster else "cannot switch over",
             where=session.found.instance,
             cause="\n".join(plan.obstacles.values()),
-            remedy=f"Run `valkeyctl status {session.found.instance}`, and try again once a replica can take over.",
+            remedy=_remedy(session.found.instance, plan),
         )
+
+
+def _remedy(instance: str, plan: SwitchoverPlan) -> str:
+    if not plan.avoided_nodes:
+        return f"Run `valkeyctl status {instance}`, and try again once a replica can take over."
+    node = min(plan.avoided_nodes)
+    return f"If node {node} is healthy, uncordon it, or run `valkeyctl override end {instance} node/{node}`."
 
 
 def _describe(
@@ -189,7 +196,7 @@ def _record_nodes(session: Session, nodes: Sequence[str], options: SwitchoverOpt
     overrides = [replace(first, subject=node) for node in nodes]
     add_overrides(found.api, found.namespace, found.instance, *overrides)
     for override in overrides:
-        session.record(EntryKind.OVERRIDE, str(override))
+        session.record(EntryKind.OVERRIDE, f"{override.effect} until {override.expires}: {override.reason}")
         typer.echo(f"Recorded: {override.effect} until {override.expires}.")
 
 

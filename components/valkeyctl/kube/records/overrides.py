@@ -14,6 +14,7 @@ from enum import StrEnum
 
 from valkeyctl.dataplane.directives.eviction import tightens
 from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, DesiredStateError
@@ -27,6 +28,15 @@ from valkeyctl.kube.records.serialization import decode, encode
 _FIRST_RELEASE = "0.10"
 _WRITE_ATTEMPTS = 5
 _TIME_FORMAT = "%Y-%m-%dT%H:%M:%SZ"
+
+
+def quote_setting(name: str, value: str) -> str:
+    """Quote the value of a directive for a message. `maxmemory` gets the largest unit that keeps it exact."""
+    size = int(value) if name == MAXMEMORY and value.isdecimal() else 0
+    for unit, factor in (("gb", 1024 * MIB), ("mb", MIB)):
+        if size and size % factor == 0:
+            return f"'{size // factor}{unit}'"
+    return repr(value)
 
 
 class OverrideKind(StrEnum):
@@ -85,7 +95,7 @@ class Override:
             case OverrideKind.HOLD:
                 return "hold on repairs"
             case OverrideKind.SETTING:
-                return f"{self.subject} {self.value!r}"
+                return f"{self.subject} {quote_setting(self.subject, self.value)}"
             case OverrideKind.AVOID_NODE:
                 return f"no primary on node {self.subject}"
 

@@ -21,10 +21,15 @@ class Move:
 
 @dataclass(frozen=True)
 class SwitchoverPlan:
-    """The switchovers to run, and by shard, why a requested one is impossible."""
+    """The switchovers to run, and by shard, why a requested one is impossible.
+
+    Attributes:
+        avoided_nodes: The nodes whose cordon or override rules out a healthy replica of a shard in `obstacles`.
+    """
 
     moves: tuple[Move, ...] = ()
     obstacles: Mapping[int, str] = field(default_factory=dict[int, str])
+    avoided_nodes: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -48,7 +53,7 @@ class TargetPlanner:
         if primary is None:
             return SwitchoverPlan(obstacles={target.shard: self._no_primary(target.shard)})
         if obstacle := self._obstacle(primary, target):
-            return SwitchoverPlan(obstacles={target.shard: obstacle})
+            return SwitchoverPlan((), {target.shard: obstacle}, self._avoided_nodes(primary, [target]))
         return SwitchoverPlan((Move(primary, target),))
 
     def off_node(self, node: str) -> SwitchoverPlan:
@@ -62,6 +67,7 @@ class TargetPlanner:
         unwanted = set(excluded)
         obstacles: dict[int, str] = {}
         eligible: dict[int, list[int]] = {}
+        avoided_nodes: frozenset[str] = frozenset()
         for shard in shards:
             if (primary := self.primaries.get(shard)) is None:
                 obstacles[shard] = self._no_primary(shard)
@@ -75,7 +81,13 @@ class TargetPlanner:
                 eligible[shard] = ordinals
             else:
                 obstacles[shard] = "; ".join(reasons.values()) or f"{primary} has no replica"
-        return SwitchoverPlan(self._best_moves(eligible), obstacles)
+                avoided_nodes |= self._avoided_nodes(primary, replicas)
+        return SwitchoverPlan(self._best_moves(eligible), obstacles, avoided_nodes)
+
+    def _avoided_nodes(self, primary: Member, replicas: Iterable[Member]) -> frozenset[str]:
+        """Return the avoided nodes that have a healthy one of `replicas`."""
+        healthy = (member for member in replicas if not self._flaw(primary, member))
+        return frozenset(self.placement.nodes[member] for member in healthy if self.placement.avoids(member, primary))
 
     def _best_moves(self, eligible: Mapping[int, list[int]]) -> tuple[Move, ...]:
         if not eligible:
