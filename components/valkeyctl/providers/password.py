@@ -104,16 +104,15 @@ class SystemPasswordsProvider(PasswordProvider):
 
     def is_outdated(self, secret: dict[str, Any] | None, props: Props, engine: Engine) -> bool:
         """Return whether the Secret lacks a password or a rotation is due, and log the planned change."""
-        if super().is_outdated(secret, props, engine):
+        if is_incomplete := super().is_outdated(secret, props, engine):
             engine.log_planned(f"generate the missing values of Secret {props['secret_name']}")
-            return True
         if due := is_rotation_due(secret, props.get("rotate")):
             system_users = SENTINEL_SET_USERS if props.get("sentinels") else INSTANCE_USERS
             users = [*([DEFAULT] if props.get("client_secret") else []), *system_users]
             # The Sentinels' `default` is not the user that applications authenticate as.
             where = "Sentinels" if props.get("sentinels") else "servers"
             engine.log_planned(f"rotate the {where}' passwords of {', '.join(users)}")
-        return due
+        return is_incomplete or due
 
     def on_update(self, olds: Props, news: Props, request: Request) -> Props:
         """Generate missing passwords, and rotate all of them if the token is new. Idempotent and resumable.

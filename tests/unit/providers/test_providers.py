@@ -3,6 +3,7 @@
 import base64
 import json
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from google.protobuf.struct_pb2 import Struct
@@ -25,7 +26,7 @@ from valkeyctl.providers.base import Provider
 from valkeyctl.providers.certificate import IssuedCertificateProvider
 from valkeyctl.providers.code import PodCodeProvider
 from valkeyctl.providers.namespace import NamespaceProvider
-from valkeyctl.providers.password import PasswordProvider
+from valkeyctl.providers.password import PasswordProvider, SystemPasswordsProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.prerequisites import PrerequisiteGuardProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
@@ -419,6 +420,13 @@ def test_password_with_missing_key_is_recreated_only_in_owned_secret(fake: FakeA
     assert "has no owner" in PasswordProvider().check({}, secret).failures[0].reason
     PasswordProvider().delete("id", secret)
     assert SECRET in fake.objects
+
+
+def test_preview_names_a_rotation_beside_a_missing_value(fake: FakeApi) -> None:
+    """The Secret of an earlier release lacks the hash seed."""
+    inputs = props(fake, secret_name="sessions-system", keys=["hash-seed"], rotate="new")  # noqa: S106 - a name
+    assert SystemPasswordsProvider().is_outdated(owned(OWNER), inputs, engine := Mock())
+    assert [call.args[0].split()[0] for call in engine.log_planned.call_args_list] == ["generate", "rotate"]
 
 
 @pytest.mark.parametrize("provider", [NamespaceProvider, PasswordProvider])
