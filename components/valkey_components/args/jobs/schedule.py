@@ -55,11 +55,21 @@ def valid_schedule(schedule: str) -> str:
 
 def longest_interval_s(schedule: str) -> int:
     """Return the longest time in seconds between two consecutive runs of a valid schedule, in UTC."""
+    return max(_intervals_s(schedule))
+
+
+def shortest_interval_s(schedule: str) -> int:
+    """Return the shortest time in seconds between two consecutive runs of a valid schedule, in UTC."""
+    return min(_intervals_s(schedule))
+
+
+def _intervals_s(schedule: str) -> list[int]:
     cron = _parse(schedule)
     runs = _days_with_runs(schedule, _dates(_CYCLE_START.date(), _CYCLE_DAYS))
-    days_apart = max(((later - earlier).days for earlier, later in pairwise(runs)), default=1)
+    days_apart = {(later - earlier).days for earlier, later in pairwise(runs)} or {1}
     times = sorted(hour * _HOUR_S + minute * 60 for hour in cron.hours for minute in cron.minutes)
-    return max(later - earlier for earlier, later in pairwise([*times, times[0] + days_apart * _DAY_S]))
+    within_day = [later - earlier for earlier, later in pairwise(times)]
+    return [*within_day, *(days * _DAY_S + times[0] - times[-1] for days in days_apart)]
 
 
 def mean_interval_s(schedule: str) -> int:

@@ -38,7 +38,7 @@ from valkeyctl.operations.inputs.props import NAMESPACE_REFERENCE, BucketAccess
 from valkeyctl.operations.inputs.retention import FLAGS, RetentionInputs
 
 from ...args.jobs.backup import Backup, Destination, JobSettings, Pvc
-from ...args.jobs.schedule import mean_interval_s
+from ...args.jobs.schedule import mean_interval_s, shortest_interval_s
 from ...args.pod import PodCustomization, inherited_value
 from ...config.render import Settings, modules_input, settings_input
 from ..metadata import Identity
@@ -117,8 +117,11 @@ def job_labels(identity: Identity) -> dict[str, str]:
 
 def retention_input(backup: Backup) -> RetentionInputs:
     """Return the `retention` input of `Preflight`."""
-    interval_s = mean_interval_s(backup.cron_schedule) if backup.cron_schedule else 0
-    return replace(_retention_rules(backup), interval_s=interval_s)
+    rules = _retention_rules(backup)
+    schedule = backup.cron_schedule
+    if not schedule:
+        return rules
+    return replace(rules, interval_s=mean_interval_s(schedule), shortest_interval_s=shortest_interval_s(schedule))
 
 
 def _retention_rules(backup: Backup) -> RetentionInputs:

@@ -14,6 +14,7 @@ from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.retention import RetentionInputs
 from valkeyctl.operations.steps.pods.jobs import main_container, read_template
 
+_DAY_S = 86400
 _WEEK_DAYS = 7
 _MONTH_DAYS = 31
 
@@ -66,19 +67,25 @@ def describe_losses(before: RetentionInputs, after: RetentionInputs) -> Iterator
     if before.keeps_all:
         yield f"all backups except at most {after.max_kept} (no rule limits their number now)"
         return
-    # The last backup of a week or a month is also the last one of its day.
-    days = after.daily or 0
-    tiers = (
-        ("newest", before.count, after.count or 0),
-        ("daily", before.daily, days),
-        ("weekly", before.weekly, max(after.weekly or 0, days // _WEEK_DAYS)),
-        ("monthly", before.monthly, max(after.monthly or 0, days // _MONTH_DAYS)),
-    )
-    for name, kept_before, kept_after in tiers:
+    tiers = (("newest", before.count), ("daily", before.daily), ("weekly", before.weekly), ("monthly", before.monthly))
+    covered = _covered_tiers(after, min(before.shortest_interval_s, after.shortest_interval_s))
+    for (name, kept_before), kept_after in zip(tiers, covered, strict=True):
         lost = (kept_before or 0) - max(kept_after, 1)  # Every rule keeps the newest backup.
         if lost > 0:
             yield f"up to {lost} of the {kept_before} {name} backups"
     yield from _describe_shorter_span(before, after)
+
+
+def _covered_tiers(rules: RetentionInputs, gap_s: int) -> tuple[int, int, int, int]:
+    """Return the `count`, `daily`, `weekly` and `monthly` whose backups `rules` keep, if all are `gap_s` or more apart.
+
+    One rule can stand in for another. For example, with one backup a day, `daily: 7` and `count: 7` keep the same ones.
+    """
+    periods = ((rules.daily, _DAY_S), (rules.weekly, _WEEK_DAYS * _DAY_S), (rules.monthly, _MONTH_DAYS * _DAY_S))
+    newest = max([rules.count or 0, *(kept or 0 for kept, period_s in periods if period_s <= gap_s)])
+    days, weeks, months = (max(kept or 0, newest * min(gap_s, period_s) // period_s) for kept, period_s in periods)
+    # The last backup of a week or a month is also the last one of its day.
+    return newest, days, max(weeks, days // _WEEK_DAYS), max(months, days // _MONTH_DAYS)
 
 
 def _describe_shorter_span(before: RetentionInputs, after: RetentionInputs) -> Iterator[str]:
@@ -86,7 +93,7 @@ def _describe_shorter_span(before: RetentionInputs, after: RetentionInputs) -> I
     if not (before.count and after.count and 0 < after.interval_s < before.interval_s):
         return
     span_before_s = before.count * before.interval_s
-    span_after_s = max(after.count * after.interval_s, (after.daily or 0) * 86400)
+    span_after_s = max(after.count * after.interval_s, (after.daily or 0) * _DAY_S)
     if before.count > 1 and span_after_s < span_before_s:
         yield (
             f"the backups older than about {format_age(span_after_s)}, because `schedule` runs more often "

@@ -15,7 +15,12 @@ FLAGS = {
 
 @dataclass(frozen=True)
 class RetentionInputs:
-    """The keys of `backup.retention`, and the mean seconds between two scheduled backups, or 0 if none is known."""
+    """The keys of `backup.retention`, and the frequency of the schedule.
+
+    Attributes:
+        interval_s: The mean seconds between two scheduled backups, or 0 if no schedule is known.
+        shortest_interval_s: The fewest seconds between two of them, or 0 if no schedule is known.
+    """
 
     count: int | None = None
     daily: int | None = None
@@ -23,6 +28,7 @@ class RetentionInputs:
     monthly: int | None = None
     max_age_days: int | None = None
     interval_s: int = 0
+    shortest_interval_s: int = 0
 
     @classmethod
     def from_arguments(cls, arguments: Sequence[str]) -> RetentionInputs:

@@ -42,7 +42,7 @@ def test_every_key_of_the_retention_is_compared() -> None:
 
 
 def test_reverted_retention_is_refused_with_what_would_expire(fake: FakeApi) -> None:
-    olds, news = inputs(fake, rules(TIERS)), inputs(fake, rules(None))
+    olds, news = inputs(fake, rules(TIERS, HOURLY)), inputs(fake, rules(None, HOURLY))
     with pytest.raises(ChangeRefusedError) as raised:
         refuse_shorter_retention(change(olds, news))
     facts = ("17 of the 24 newest", "6 of the 7 daily", "3 of the 4 weekly", "11 of the 12 monthly")
@@ -65,6 +65,14 @@ def test_reverted_retention_is_refused_with_what_would_expire(fake: FakeApi) -> 
         (rules(None), rules(None, "0 5 * * *"), ""),
         (rules(None, "never"), rules(None, HOURLY), ""),
         (rules(None), rules({"count": 7, "daily": 7}, HOURLY), ""),
+        (rules(None), rules({"daily": 7, "weekly": 4, "monthly": 12}), ""),
+        (rules(None, "@weekly"), rules({"weekly": 12}, "@weekly"), ""),
+        (rules({"daily": 7, "weekly": 4}), rules({"count": 30}), ""),
+        (rules({"daily": 7}, HOURLY), rules({"count": 168}, HOURLY), ""),
+        (rules(None), rules({"daily": 3}), "4 of the 7 newest"),
+        (rules(None, HOURLY), rules({"daily": 30}), "6 of the 7 newest"),
+        (rules(None, "0 1,13 * * 0"), rules({"daily": 30}, "0 1,13 * * 0"), "6 of the 7 newest"),
+        (rules({"daily": 7}), rules({"count": 30}, HOURLY), "6 of the 7 daily"),
         (rules({}), rules(None), "except at most 7"),
         (rules({}), rules({"maxAgeDays": 30}), "older than 30 days"),
         (rules(None), rules(None, HOURLY), "runs more often"),
@@ -79,10 +87,11 @@ RULES = st.fixed_dictionaries({}, optional=dict.fromkeys(FLAGS, st.sampled_from(
 
 
 @settings(max_examples=examples(quick=60, full=5000), deadline=None)
-@given(RULES, RULES, st.lists(st.integers(1, 400), min_size=1, max_size=40))
-def test_accepted_change_expires_no_further_backup(before: Any, after: Any, gaps_h: list[int]) -> None:
-    if any(describe_losses(RetentionInputs(**before), RetentionInputs(**after))):
+@given(RULES, RULES, st.lists(st.sampled_from([0, 1, 13, 400]), min_size=1, max_size=40), st.sampled_from([1, 24, 168]))
+def test_accepted_change_expires_no_further_backup(before: Any, after: Any, delays_h: list[int], min_h: int) -> None:
+    if any(describe_losses(*(RetentionInputs(**one, shortest_interval_s=min_h * 3600) for one in (before, after)))):
         return
+    gaps_h = [min_h + delay_h for delay_h in delays_h]
     times = [datetime(2027, 1, 1, tzinfo=UTC) + timedelta(hours=sum(gaps_h[:end])) for end in range(len(gaps_h) + 1)]
     backups: Any = [SimpleNamespace(name=str(time), start_time=time, is_snapshot=True) for time in times]
     was_surplus, is_surplus = (Retention(**one)._surplus(backups, times[-1]) for one in (before, after))
