@@ -1,7 +1,9 @@
 """The files and the Python environment of an earlier release, from which the tests upgrade."""
 
 import subprocess
+import sys
 import tempfile
+import tomllib
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +16,8 @@ from tests.support.package import create_venv
 
 #: Debian's Python is older than ours, so an upgrade also reads state that another version of Python wrote.
 OLD_PYTHON = "/usr/bin/python3"
+#: `requires-python` of the releases that run on it, which are those before 0.9.
+OLD_REQUIREMENT = ">=3.11"
 
 
 @contextmanager
@@ -29,14 +33,17 @@ def checkout(revision: str) -> Generator[Path]:
         )
     with tempfile.TemporaryDirectory(prefix="valkey-revision-") as folder:
         subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-        Path(folder, ".venv").symlink_to(_environment(Path(folder, "requirements.txt")))
+        Path(folder, ".venv").symlink_to(_environment(Path(folder)))
         yield Path(folder)
 
 
-def _environment(requirements: Path) -> Path:
+def _environment(release: Path) -> Path:
     """Return a cached virtual environment with a release's requirements. Its bundle needs their exact versions."""
+    requirements = release / "requirements.txt"
+    project = tomllib.loads((release / "pyproject.toml").read_text())["project"]
+    python = OLD_PYTHON if project["requires-python"] == OLD_REQUIREMENT else sys.executable
     entry = builds_dir() / f"release-{cache_key([requirements.read_bytes()])}"
     options = ("--compile-bytecode", "--require-hashes", "--requirement", requirements)
     # The first releases do not list pip, which Pulumi runs.
-    make_once(entry, lambda work_dir: create_venv(work_dir / entry.name, *options, base=OLD_PYTHON, with_pip=True))
+    make_once(entry, lambda work_dir: create_venv(work_dir / entry.name, *options, base=python, with_pip=True))
     return entry
