@@ -75,13 +75,15 @@ def keys_by_history(servers: Sequence[Info]) -> dict[str, int]:
 def describe_loss(last: FollowReport, origin: str, servers: Sequence[Info]) -> str:
     """Return why the source's `servers` no longer have the data that the instance has copied, or "" if they do.
 
-    A restart from an AOF or a scale-in also ends a history. It is a loss only if most of that history's keys are gone.
+    Every restart, failover and scale-in ends a history. That is a loss only if most of its keys are gone. A server that
+    continues the history can lack them too, because it may have loaded an old RDB.
     """
-    current = {info.get(name) for info in servers for name in ("master_replid", "master_replid2")}
+    current = {info.get("master_replid") for info in servers}
+    related = current.union(info.get("master_replid2") for info in servers)
     ended_keys = sum(keys for history, keys in last.histories.items() if history not in current)
     before = sum(last.histories.values())
     now = sum(map(key_count, servers))
-    if ended_keys and origin != last.origin and current.isdisjoint(last.histories):
+    if ended_keys and origin != last.origin and related.isdisjoint(last.histories):
         return f"it is unrelated to {last.origin}, of which the instance has {pluralize(before, 'key')}"
     if ended_keys and now < before - ended_keys / 2:
         return f"a server has restarted or was replaced, and it has {pluralize(now, 'key')} instead of {before:,}"

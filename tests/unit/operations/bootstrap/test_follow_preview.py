@@ -29,7 +29,9 @@ def server(history: str, keys: int, previous: str = "0") -> dict[str, str]:
         pytest.param("old", [server("c", 990), server("b", 1000)], False, id="restart from an AOF"),
         pytest.param("old", [server("b", 2000)], False, id="scale-in"),
         pytest.param("old", [server("c", 20), server("b", 1000)], True, id="one shard restarts empty"),
+        pytest.param("old", [server("c", 20, "a"), server("b", 1000)], True, id="one shard restarts from an old RDB"),
         pytest.param("other", [server("a", 1000), server("b", 1000)], False, id="another address"),
+        pytest.param("other", [server("c", 990, "a"), server("d", 990, "b")], False, id="address of the new primaries"),
         pytest.param("other", [server("c", 5000)], True, id="unrelated server"),
     ],
 )
