@@ -267,6 +267,52 @@ def test_cutover_finds_a_difference(origin: Servers, target: Servers, damage: Co
     assert cause in raised.value.cause
 
 
+@pytest.mark.parametrize(
+    ("version", "limit"), [(NEWEST, "set-max-listpack-entries"), (REDIS, "hash-max-listpack-entries")]
+)
+def test_reads_that_reorder_small_collections_are_no_difference(target: Servers, version: str, limit: str) -> None:
+    """The source has them in hash tables, whose reads continue a rehash. The instance keeps the payload's order."""
+    members = [f"member {number}" for number in range(45)]
+    pairs = [word for member in members for word in (member, "value")]
+    with running(version, **{limit: "0"}) as origin:
+        for number in range(20):
+            origin.write(*(("SADD", f"set:{number}", member) for member in members[: 5 + 2 * number]))
+            origin.write(("HSET", f"hash:{number}", *pairs[: 10 + 4 * number]))
+        with mirror_of(origin, target) as mirror:
+            for number in range(20):
+                origin.write(*(("SISMEMBER", f"set:{number}", member) for member in members))
+                origin.write(*(("HGET", f"hash:{number}", member) for member in members))
+            assert Cutover(mirror, 0).attempt()
+            origin.write(("SADD", "set:0", "new"))
+            mirror.step()
+            target.write(("SREM", "set:0", "new"), ("SADD", "set:0", "old"))
+            with pytest.raises(MismatchError):
+                Cutover(mirror, 0).attempt()
+
+
+@pytest.mark.parametrize("has_source_expired", [False, True])
+def test_expiring_fields_are_no_difference(
+    origin: Servers, target: Servers, monkeypatch: pytest.MonkeyPatch, *, has_source_expired: bool
+) -> None:
+    """Each side deletes expired fields at its own pace, also between the last round and the sample."""
+    drain = Mirror.drain
+
+    def drain_and_expire(mirror: Mirror) -> None:
+        drain(mirror)
+        for side in (target, origin) if has_source_expired else (target,):
+            side.on_all(("DEBUG", "SET-ACTIVE-EXPIRE", 1))
+            wait_until(lambda side=side: info(side.first)["expired_fields"] == "2")
+
+    for side in (origin, target):
+        side.on_all(("DEBUG", "SET-ACTIVE-EXPIRE", 0))
+    with mirror_of(origin, target) as mirror:
+        origin.write(("HSET", "shrinking", "kept", "value"))
+        origin.write(*(("HSETEX", key, "PX", 100, "FIELDS", 1, "brief", "value") for key in ("shrinking", "vanishing")))
+        mirror.step()
+        monkeypatch.setattr(Mirror, "drain", drain_and_expire)
+        assert Cutover(mirror, 0).attempt()
+
+
 def test_expiry_saves_and_reads_do_not_delay_the_cutover(origin: Servers, target: Servers) -> None:
     origin.write(*(("SET", f"brief:{number}", 1, "PX", 500 + 20 * number) for number in range(3000)))
     with mirror_of(origin, target) as mirror, repeating(lambda: origin.on_all(("GET", "key:1"))):
@@ -306,6 +352,19 @@ def test_copy_is_kept_if_the_source_restarts_empty(
         job.start()
         assert job.await_answer(job.request(Goal.CATCH_UP)).loss
     assert target.on_all(("DBSIZE",)) == [FILLED]
+
+
+def test_copy_is_kept_if_the_source_restarts_from_an_old_rdb(fake: FakeApi, pod: JobPod, target: Servers) -> None:
+    """The RDB of a server with a replica has its replication ID, which the restarted server reports as its previous."""
+    with running(NEWEST, 0, 1) as origin:
+        origin.on_all(("SET", "early", "value"), ("SAVE",))
+        fill(origin)
+        with FollowJob(fake, pod, source(origin), target) as job:
+            job.ask(Goal.CATCH_UP)
+            restart(origin.first)
+            answer = job.await_answer(job.request(Goal.CATCH_UP))
+    assert target.on_all(("DBSIZE",)) == [FILLED + 1]
+    assert "1 key instead of 3,011" in answer.loss
 
 
 def restart(server: Server) -> None:

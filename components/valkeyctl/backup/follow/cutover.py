@@ -1,17 +1,18 @@
 """The end of a copy: the wait for a quiet source, the count of every database, and the comparison of a sample."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from valkey.crc import key_slot
 
+from valkeyctl.agent.server.rdb import read_string
 from valkeyctl.backup.connection import UnavailableError
 from valkeyctl.backup.dataset import MORE_MEMORY
 from valkeyctl.backup.follow.mirror import Batches, Mirror
 from valkeyctl.backup.follow.rules import Info, count_difference, identity_of
 from valkeyctl.backup.restore.copy import Restored
 from valkeyctl.backup.restore.counts import Keyspace
-from valkeyctl.backup.restore.field_expiry import VOLATILE_HASH
+from valkeyctl.backup.restore.field_expiry import VOLATILE_HASH, last_field_expiry
 from valkeyctl.backup.restore.reader import Entry, Expiry, request_entries
 from valkeyctl.backup.restore.target import Target
 from valkeyctl.dataplane.connection.wire import encode
@@ -29,6 +30,8 @@ SAMPLE_S = 0.5
 _HEAD_START = 1 / 3
 #: The RDB types of hash tables and of module values, whose elements have no fixed order.
 _UNORDERED_TYPES = (2, 4, 7)
+#: The RDB types of small hashes and sets. They keep the order of the source's hash table, which even a read can change.
+_LISTPACK_TYPES = (16, 20)
 #: The RDB types that change without a write: streams with the times of their consumers, and hashes with field TTLs.
 _AGING_TYPES = (15, 19, 21, VOLATILE_HASH)
 _CHECKSUM_BYTES = 8
@@ -102,7 +105,6 @@ class Cutover:
         """
         mirror = self._mirror
         ends_at = time.monotonic() + SAMPLE_S
-        is_exact = all(shard.expiry is Expiry.ABSOLUTE for shard in mirror.shards)
         with mirror.sides.reader.connect(mirror.primaries) as reader:
             for database, keys in self._sampled_keys():
                 reader.select(database)
@@ -111,14 +113,25 @@ class Cutover:
                     before = self._read_copy(reader, batch)
                     batches.adapt(batch, mirror.copy(database, batch))
                     mirror.target.finish()
-                    for key, entry in self._read_copy(reader, batch).items():
-                        if key not in before and not self._evicted:
-                            return f"a sampled key of database {database} was missing"
-                        if key in before and not _is_same(before[key], entry, is_exact=is_exact):
-                            return f"a sampled key of database {database} had another value or TTL"
+                    if difference := self._compare(before, self._read_copy(reader, batch)):
+                        return f"a sampled key of database {database} {difference}"
                     if time.monotonic() > ends_at:
                         break
         return ""
+
+    def _compare(self, before: Mapping[bytes, Entry], after: Mapping[bytes, Entry]) -> str:
+        """Return how a key differs from its second copy, or ""."""
+        mirror = self._mirror
+        is_exact = all(shard.expiry is Expiry.ABSOLUTE for shard in mirror.shards)
+        differences: dict[bytes, str] = {}
+        for key, entry in after.items():
+            if key not in before and not self._evicted and not _has_only_expired_fields(entry):
+                differences[key] = "was missing"
+            if key in before and not _is_same(before[key], entry, is_exact=is_exact):
+                differences[key] = "had another value or TTL"
+        if differences:
+            mirror.observe()  # Fields keep expiring in a quiet source, which reports their keys.
+        return next((difference for key, difference in differences.items() if not mirror.has_changed(key)), "")
 
     def _sampled_keys(self) -> Iterator[tuple[int, list[bytes]]]:
         """Yield random keys of each database, and those that changed last, which are the most likely to differ."""
@@ -159,9 +172,19 @@ def _is_same(before: Entry, after: Entry, *, is_exact: bool) -> bool:
     (_, expires_at, new) = after
     if (expired_at != expires_at) if is_exact else (bool(expired_at) != bool(expires_at)):
         return False
-    if old == new or old[0] in _AGING_TYPES:
+    if old == new or old[0] in _AGING_TYPES or new[0] == VOLATILE_HASH:
         return True
+    if old[0] != new[0]:
+        return False
+    if old[0] in _LISTPACK_TYPES:
+        return sorted(read_string(old, 1)[0]) == sorted(read_string(new, 1)[0])
     return old[0] in _UNORDERED_TYPES and sorted(old[:-_CHECKSUM_BYTES]) == sorted(new[:-_CHECKSUM_BYTES])
+
+
+def _has_only_expired_fields(entry: Entry) -> bool:
+    """Return whether an entry is a hash that the instance may have deleted before the source has."""
+    (_, _, payload) = entry
+    return 0 < last_field_expiry(payload) <= time.time() * 1000
 
 
 def _increase(field: str, before: Sequence[Info], after: Sequence[Info]) -> int:

@@ -160,6 +160,10 @@ class Mirror:
                 self.written_at = time.monotonic()
         self.backlog = len(self._changed) + self._taken + len(self._waiting_large)
 
+    def has_changed(self, key: bytes) -> bool:
+        """Return whether the source has reported a key since the latest round began."""
+        return key in self._changed
+
     def release_large_keys(self) -> None:
         """Let the next round copy the large keys that wait."""
         self._readable_at.clear()
