@@ -150,6 +150,7 @@ class AssignmentProvider(Provider):
         preview.log_stages(observed.plan, engine)
         preview.log_steps(change, observed, engine)
         preview.warn_of_risks(change, observed, engine)
+        preview.warn_of_fence(observed, engine)
         return bool(change.keys) or has_rejected_tokens or observed.needs_update(olds)
 
     def _observe_before_change(

@@ -168,11 +168,13 @@ def test_fence_lasts_only_if_the_cutover_succeeds(
     assert (read_successor(api, "valkey", "old"), stage.is_locked, stage.keys) == ("sessions", False, FILLED + 1)
 
 
-def test_fenced_instance_stays_locked_in_its_own_updates(move: Move) -> None:
+def test_fenced_instance_stays_locked_in_its_own_updates(move: Move, capsys: Capture) -> None:
     stage = move.stage
     stage.env.create()
     write_lockout(connect(stage.env.fake.kubeconfig, None), "valkey", "sessions", locked=True, successor="new")
+    capsys.readouterr()
     assert not stage.env.changes()
+    assert "the data has moved to new" in capsys.readouterr().err, "a revert of the whole move must not be silent"
     stage.env.update()
     assert stage.is_locked
     del stage.env.fake.objects[DECLARED]["data"]["movedTo"]  # As docs/how-to/move-in.md#go-back describes.

@@ -20,7 +20,7 @@ from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
-from valkeyctl.kube.records.lockout import LockoutState, lockout_state
+from valkeyctl.kube.records.lockout import LockoutState, lockout_state, read_successor
 from valkeyctl.kube.records.overrides import read_overrides
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.stray_endpoints import find_stray_slices
@@ -100,6 +100,7 @@ def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
             observation = _compare_paused(topology, api) if is_paused else _compare_running(topology, status, query)
             stray = _describe_stray_endpoints(topology.desired, api)
             overrides = _describe_overrides(topology.desired, api)
+            successor = read_successor(api, ref.namespace, ref.instance)
     except ValkeyctlError as error:
         # All other outputs keep their last known values.
         outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])
@@ -120,7 +121,7 @@ def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
     if stray:
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *stray))
-    return replace(observation, published=published, overrides=overrides)
+    return replace(observation, published=published, overrides=overrides, successor=successor)
 
 
 def _describe_overrides(desired: AssignmentInputs, api: Api) -> tuple[str, ...]:

@@ -217,3 +217,12 @@ def warn_of_risks(change: SpecChange, observed: DriftObservation, engine: Engine
     changes_placement = changes_layout or bool(observed.rollout)
     if not changes_placement and (risk := tolerance_warning(observed.tolerance)):
         engine.warn(risk)
+
+
+def warn_of_fence(observed: DriftObservation, engine: Engine) -> None:
+    """Warn of the lockout of an instance whose data has moved. It outlasts a revert of the move, unseen in the spec."""
+    if observed.successor:
+        engine.warn(
+            f"clients are locked out, because the data has moved to {observed.successor}. Remove this instance when "
+            "you no longer need it, or see docs/how-to/move-in.md#go-back."
+        )

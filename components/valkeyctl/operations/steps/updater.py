@@ -87,6 +87,7 @@ class DriftObservation:
         data_loss: The data loss that blocks an update unless `allowDataLoss` is set.
         promotion: The preview lines that even a changed spec does not hide, for steps that promote or may lose data.
         overrides: A line for each override that is in force. They are drift, but no reason for an update.
+        successor: The instance whose cutover has locked the clients of this one out, or "". That is no drift.
         outputs: The resource's outputs.
         tolerance: The condition `FaultTolerant`, if it applies. It is no output, because it changes without drift.
     """
@@ -102,6 +103,7 @@ class DriftObservation:
     promotion: str = ""
     migration: MigrationEstimate = field(default_factory=MigrationEstimate)
     overrides: tuple[str, ...] = ()
+    successor: str = ""
     outputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
     tolerance: tuple[Condition, ...] = ()
 
