@@ -87,7 +87,9 @@ class Following:
                 raise BlockedError(
                     f"the cutover from {self._record.origin} could lose writes, so clients stay locked out",
                     cause=error.problem,
-                    remedy=f"{error.remedy} To cut over with the data that has arrived so far, set {consent.line}.",
+                    # The template of the Job and its Role keep the settings of the last update with `bootstrap`.
+                    remedy=f"{error.remedy} If more than `bootstrap` has changed, add that key again and apply "
+                    f"the other changes first. To cut over with the data that has arrived so far, set {consent.line}.",
                 ) from error
             self._context.warn(f"DATA LOSS: cutting over although {error.problem}; `allowDataLoss` is set")
             if self._fence is not None:
