@@ -4,7 +4,6 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import chain
 from typing import Annotated
 
 from pydantic import Field
@@ -245,7 +244,7 @@ def _user_spec(instance: str, user: User) -> UserSpec:
 
 def _guarded_rules(user: User) -> str:
     """Return all rules of a user. If they allow `PUBLISH` on every channel, that of the Sentinels is excluded."""
-    generated = chain(*_default_rules(user).values()) if user.name == DEFAULT else _rules(user)
+    generated = _remaining_default_rules(user) if user.name == DEFAULT else _rules(user)
     rules = " ".join((*generated, *user.permissions.split()))
     root = parse_selectors(rules)[0]
     if root.allows(PUBLISH) and "*" in root.channels:
@@ -270,6 +269,15 @@ def _default_rules(user: User) -> dict[Part, list[str]]:
     allowed = _prefixed("+", user.commands.allow) or DEFAULT_COMMAND_RULES
     denied = _prefixed("-", user.commands.deny)
     return {Part.KEYS: keys, Part.CHANNELS: channels, Part.COMMANDS: [*allowed, *denied]}
+
+
+def _remaining_default_rules(user: User) -> list[str]:
+    """Return the rules of `default` without the parts that its `permissions` reset.
+
+    Those parts have no effect, but a preview that starts with `~* +@all` reads as if the user could do everything.
+    """
+    root = parse_selectors(user.permissions)[0]
+    return [rule for part, rules in _default_rules(user).items() if not root.resets(part) for rule in rules]
 
 
 def _key_rules(keys: UserKeys) -> list[str]:

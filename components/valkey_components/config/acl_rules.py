@@ -55,6 +55,10 @@ class Selector:
         """Return whether the rules decide a part of the permissions regardless of any rules before them."""
         return any(rule.lower() in (RESETS[part], _WILDCARDS[part]) for rule in self.rules)
 
+    def resets(self, part: Part) -> bool:
+        """Return whether the rules revoke everything that earlier rules grant in a part of the permissions."""
+        return any(rule.lower() == RESETS[part] for rule in self.rules)
+
     @property
     def channels(self) -> list[str]:
         """The glob patterns of the allowed channels."""

@@ -39,3 +39,10 @@ def test_unchanged_disabled_and_protected_users_are_not_shown() -> None:
     assert lines(props(OPEN), props(OPEN)) == []
     assert lines({}, props({**OPEN, "enabled": False})) == []
     assert lines({}, props()) == []
+
+
+def test_built_in_rules_that_the_entry_resets_are_not_shown() -> None:
+    (line,) = lines({}, props({**OPEN, "permissions": "resetkeys resetchannels nocommands +ping"}))
+    assert line.endswith("with the rules: resetkeys resetchannels nocommands +ping")
+    (line,) = lines({}, props({**OPEN, "permissions": "resetkeys"}))
+    assert "with the rules: &* +@all -@admin" in line
