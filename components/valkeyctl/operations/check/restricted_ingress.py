@@ -116,6 +116,7 @@ def _remedy(keys: Sequence[str], *, is_exposed: bool) -> str:
     }
     lines = "".join(f"\n  {key}: [{peers[key]}]" for key in keys)
     return (
-        "List who may connect under `networking.policy`. All others lose their access, unless another policy admits "
-        f"them. `[]` adds nobody, and `[{{namespaceSelector: {{}}}}]` admits every Pod:{lines}"
+        "List who may connect under `networking.policy`, and add `egress: true` if the namespace denies egress too. "
+        "All others lose their access, unless another policy admits them. "
+        f"`[]` adds nobody, and `[{{namespaceSelector: {{}}}}]` admits every Pod:{lines}"
     )

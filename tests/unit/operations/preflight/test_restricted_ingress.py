@@ -57,6 +57,7 @@ def test_policy_that_comes_later_fails_the_preview_of_an_unchanged_spec(fake: Fa
     put_policy(fake, "deny")
     refusal = refusals(inputs(fake), inputs(fake))
     assert all(fact in refusal for fact in ("NetworkPolicy deny", "networking.policy", "clients: [", "scrapers: ["))
+    assert "`egress: true`" in refusal
 
 
 @pytest.mark.parametrize(
