@@ -114,6 +114,6 @@ def _not_enforced(instance: str) -> BlockedError:
         cause=f"{enforcement.SETTLE_S:.0f} s after a member's start, its port {CLOSED_PORT} accepts connections that "
         f"NetworkPolicy {instance} denies",
         remedy="Enable NetworkPolicy in the network plugin (docs/platforms.md), and run `pulumi up` again. "
-        "Alternatively, set `networking.tls`, with which the bus requires a certificate. To accept the risk, set "
-        "`networking.policy: {enabled: false}`.",
+        "Alternatively, remove the instance for one `pulumi up`, and add it again with `networking.tls`, with which "
+        "the bus requires a certificate. To accept the risk, set `networking.policy: {enabled: false}`.",
     )
