@@ -9,7 +9,7 @@ from tests.e2e.harness import replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks
-from tests.e2e.harness.program import SHORT_WAIT, sources
+from tests.e2e.harness.program import sources
 from tests.e2e.harness.replication import RECOVERY_TIMEOUT_S, REPLICA
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.journeys.commands import status
@@ -81,7 +81,6 @@ def test_copy_keeps_replicating_and_cuts_over(sandbox: Sandbox, kube: Kube) -> N
         stack.switch_to(old)
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
         stack.switch_to(sources())
-    stack.merge(INSTANCE, **SHORT_WAIT)
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
 
     def roles_and_keys() -> list[tuple[str, int]]:
