@@ -83,7 +83,7 @@ def truncated(name: str, size: int) -> PermanentError:
     return PermanentError(
         f"{name} is truncated or corrupt",
         cause=f"its {size:,} bytes do not end as an RDB file does",
-        remedy="Upload the file again, or use another copy.",
+        remedy="Get the file again from its origin, or use another copy.",
     )
 
 

@@ -128,6 +128,7 @@ def command(fake: FakeApi, tmp_path: Path, path: Path, *options: str) -> str:
         ({"a.rdb": b""}, "a.rdb", "not a plain RDB file"),
         ({"a.rdb": b"<html>Access denied</html>"}, "a.rdb", "not a plain RDB file"),
         ({"a.rdb": DUMP[:-20]}, "a.rdb", "truncated"),
+        ({"a.rdb": DUMP[:-1]}, "a.rdb", "Get the file again from its origin"),
         ({"a.rdb": DUMP + DUMP}, "a.rdb", "continues after"),
         ({"a.gz": gzip.compress(DUMP)[:-20]}, "a.gz", "cannot decompress"),
         ({"a.gz": gzip.compress(DUMP[:-20])}, "a.gz", "truncated"),
