@@ -98,16 +98,29 @@ def test_expired_policy_waits_only_while_the_server_is_full(env):
 def test_hold_keeps_manual_changes_until_it_expires(env):
     hold = override(OverrideKind.HOLD)
     put_overrides(env.fake, hold)
-    env.start(CACHE)
+    env.start({**CACHE, "timeout": "7"})
     time.sleep(1)  # The first load of the ACL follows the settings.
     with env.pod.admin() as client:
-        client.config_set(POLICY, "noeviction")
+        client.config_set("timeout", 600)
         client.execute_command("ACL", "SETUSER", "helper")
         put_overrides(env.fake, hold, setting("hz", 20))
         await_value(env, "hz", 20)
         time.sleep(REVERT_S)
-        assert (env.pod.config_get(POLICY), "helper" in client.acl_users(), env.events()) == ("noeviction", True, [])
+        assert (env.pod.config_get("timeout"), "helper" in client.acl_users(), env.events()) == ("600", True, [])
 
         put_overrides(env.fake, override(OverrideKind.HOLD, expired=True))
-        await_value(env, POLICY, "allkeys-lru")
+        await_value(env, "timeout", 7)
         eventually(lambda: "helper" not in client.acl_users(), lambda: env.logs)
+
+
+@pytest.mark.parametrize(
+    ("name", "manual", "in_spec"), [("maxmemory", "200mb", 8 * MIB), (POLICY, "noeviction", "allkeys-lru")]
+)
+def test_hold_keeps_no_manual_change_whose_later_revert_would_evict_keys(env, name, manual, in_spec):
+    put_overrides(env.fake, override(OverrideKind.HOLD))
+    env.start(CACHE)
+    with env.pod.admin() as client:
+        client.config_set(name, manual)
+    await_value(env, name, in_spec)
+    eventually(env.events, lambda: env.logs)
+    assert "valkeyctl config set" in env.events()[0]["message"]

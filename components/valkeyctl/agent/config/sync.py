@@ -37,6 +37,7 @@ from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, replication_info
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
+from valkeyctl.dataplane.directives.eviction import EVICTION_DIRECTIVES
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.dataplane.settings import changed_settings, read_directives
 from valkeyctl.kube.api.client import Api
@@ -227,7 +228,7 @@ class ConfigSync:
                     if spec_changed or retry:
                         self._tried_at = now
                         self._apply_directives(link, in_sync)
-                    elif check_due and self._may_revert:
+                    elif check_due and not self._paused:  # A pause sets directives that the ConfigMap may lack.
                         self._revert_drift(link)
                         self._resync_if_needed(link)
                     if check_due:
@@ -246,10 +247,12 @@ class ConfigSync:
             # The server has the change, but its file does not. The next pass writes the file again.
             self._log.warning(SOURCE, f"cannot write the server's configuration files: {error}")
 
-    @property
-    def _may_revert(self) -> bool:
-        """Whether manual changes are reverted now. A pause sets directives that the ConfigMap may lack."""
-        return not self._paused and not self._overrides.is_on_hold
+    def _is_held(self, name: str) -> bool:
+        """Return whether a hold keeps a manual change of this directive.
+
+        The data could outgrow the `maxmemory` of the spec during the hold, and the revert at its end would evict keys.
+        """
+        return self._overrides.is_on_hold and name not in EVICTION_DIRECTIVES
 
     def _without_held_changes(self, link: ServerConnection, settings: Mapping[str, str]) -> Mapping[str, str]:
         """Return `settings` without those that would only revert a manual change during a hold."""
@@ -257,7 +260,7 @@ class ConfigSync:
             return settings
         before = self._applied.fit(read_directives(self._applied.live))
         manual = changed_settings(before, config_get(link, before))
-        return {name: value for name, value in settings.items() if manual.get(name) != value}
+        return {name: value for name, value in settings.items() if manual.get(name) != value or not self._is_held(name)}
 
     def _apply_directives(self, link: ServerConnection, in_sync: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
@@ -315,6 +318,7 @@ class ConfigSync:
         """
         try:
             applied = listed_settings(link, self._applied.fit(read_directives(self._applied.live)))
+            applied = {name: value for name, value in applied.items() if started or not self._is_held(name)}
             if started or self._drifted:
                 manual = config_get(link, applied)
                 changed = config_set(link, applied)

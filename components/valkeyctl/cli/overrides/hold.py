@@ -50,6 +50,7 @@ def describe_hold(desired: DesiredState) -> Iterator[str]:
     yield from (f"  - {line}" for line in _describe_failover(desired))
     yield "  - The startup gate: a server does not start while another member may have newer data."
     yield "  - The switchover before a Pod stops, or when the primary's disk is full."
+    yield "  - Reverts of maxmemory and its policy, which would evict keys later. Use `valkeyctl config set`."
     yield "  - The memory guard, which can delay writes, and the end of a script that blocks a primary."
     yield "  - Password changes. One that reloads the ACL also undoes ACL SETUSER."
     yield "When the hold ends, the agents undo every manual change that differs from the spec."

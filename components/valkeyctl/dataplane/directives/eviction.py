@@ -4,6 +4,7 @@ from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MAXMEMORY
 
 MAXMEMORY_POLICY = "maxmemory-policy"
+EVICTION_DIRECTIVES = (MAXMEMORY, MAXMEMORY_POLICY)
 DEFAULT_POLICY = "noeviction"
 """Valkey's default `maxmemory-policy`."""
 #: The families of policies, from the one that may evict no key to the one that may evict any.
