@@ -19,8 +19,8 @@ def setting(name, value, spec_value=None, *, expired=False):
     return override(OverrideKind.SETTING, expired=expired, subject=name, value=str(value), spec_value=spec_value)
 
 
-def put_overrides(fake, *entries):
+def put_overrides(fake, *entries, path=PATH):
     """Replace the record, and keep the rest of the desired-state ConfigMap."""
-    stored = deepcopy(fake.objects.get(PATH, {}))
+    stored = deepcopy(fake.objects.get(path, {}))
     stored.setdefault("data", {})[OVERRIDES_KEY] = render_overrides(Overrides(entries))
-    fake.put(PATH, stored)
+    fake.put(path, stored)

@@ -9,10 +9,13 @@ from tests.agent.pods import NAMESPACE, eventually
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from tests.support.core import core_on_newest, each_version
+from tests.support.overrides import override, put_overrides
 from valkeyctl.agent.reconcile.replication import TIMEOUT_S
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.records.desired_state import desired_state_path
+from valkeyctl.kube.records.overrides import OverrideKind
 from valkeyctl.kube.records.status import delete_runtime_objects
 
 ALL = (FIRST, SECOND, THIRD)
@@ -82,6 +85,17 @@ def test_agents_restore_monitoring_while_they_wait_for_a_replica() -> None:
             eventually(lambda: len(sentinels.query().monitoring) == 3, pods, TIMEOUT_S / 2)
         assert sentinels.agreed_primary() == FIRST
         assert "reconcile failed" not in pods.logs(), "the first reconcile is still waiting"
+
+
+def test_failover_stays_on_during_a_hold_in_which_the_sentinels_are_replaced() -> None:
+    with sentinel_group("9.1") as (pods, sentinels):
+        put_overrides(pods.fake, override(OverrideKind.HOLD), path=desired_state_path(NAMESPACE, INSTANCE))
+        pods.kill_pod(THIRD)
+        eventually(lambda: "reconcile postponed: the instance is on hold" in pods.logs(), pods)
+        sentinels.execute_on([1, 2], "SENTINEL REMOVE", NAME)
+        eventually(lambda: len(sentinels.query().monitoring) == 3, pods, TIMEOUT_S / 3)
+        pods.kill_pod(FIRST)
+        eventually(lambda: len(pods.primaries()) == 1, pods, FAILOVER_TIMEOUT_S)
 
 
 @pytest.mark.parametrize(("persistent", "state_lost"), [(True, True), (True, False), (False, False)])

@@ -119,6 +119,9 @@ class ReconcilePolicy(Protocol):
         del api, state, primaries
         return False
 
+    def during_hold(self, local: LocalMember, state: DesiredState) -> None:
+        """Repair what a failover depends on, without the Lease. May raise ValkeyctlError."""
+
     def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
         """Handle a desired state that was read from the API server. May raise KubeError."""
 
@@ -155,6 +158,8 @@ class ReconcileLock:
         """
         # Check before acquiring the Lease, so that an instance without a desired state causes no write.
         state = self.read_desired_state()
+        if state is not None and state.may_heal and self.hold:
+            self._policy.during_hold(self._local, state)
         if state is None or not state.may_heal or self.hold:
             return skipped(state, self.hold)
         if self._local.environment.member not in state.members:

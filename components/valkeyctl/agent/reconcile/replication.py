@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext
@@ -105,6 +106,16 @@ def recreate_endpoints(context: ReconcileContext, state: DesiredGroup) -> None:
         context.local.log.warning(
             SOURCE, f"recreated EndpointSlice {replicas_service_name(env.instance)}: it was deleted"
         )
+
+
+def restore_monitors(local: LocalMember, group: ReplicationGroup, state: DesiredGroup, primary: Member | None) -> None:
+    """Send `SENTINEL MONITOR` where it is missing, and nothing else. `primary` is as in `SentinelSpec`. Idempotent."""
+    with closing(sentinel_reconciler(local, group.dns, state, group.endpoints, primary)) as work:
+        steps = missing_monitors(work.spec, work.observe())
+        failed = work.apply(steps)
+    for step in steps:
+        if step not in failed:
+            local.log.info(SOURCE, step.describe())
 
 
 class ReplicationHealer:

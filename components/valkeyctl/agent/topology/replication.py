@@ -36,6 +36,7 @@ from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.labels import FAILOVER
 from valkeyctl.kube.records import delegation
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus, read_status
@@ -72,6 +73,12 @@ class ReplicationReconcilePolicy(ReconcilePolicy):
         replication.recreate_endpoints(context, state.as_group)
         reporter = heal.ReconcileReporter.begin(context, state.as_group, status)
         return heal.heal(replication.ReplicationHealer(reporter, self.status, self.group, self.mode), reporter)
+
+    def during_hold(self, local: LocalMember, state: DesiredState) -> None:
+        """Let replaced Sentinels monitor the local primary. They start without a monitor, and would not vote."""
+        is_monitored = state.architecture == FAILOVER and not self.group.desired.has_source
+        if is_monitored and local.monitor.state.is_primary:
+            replication.restore_monitors(local, self.group, state.as_group, self.mode.primary)
 
     def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
         """Cache the desired state, and whether the instance's status reports an empty dataset."""
