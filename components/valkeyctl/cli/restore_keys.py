@@ -13,14 +13,15 @@ from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.labels import restore_keys_name
 from valkeyctl.kube.records.history import EntryKind, HistoryEntry, append_history
-from valkeyctl.operations.steps.backup.commands import KeySelection
-from valkeyctl.operations.steps.backup.diagnosis import JobFailedError, JobStalledError
+from valkeyctl.operations.steps.backup.commands import Backups, KeySelection, require_template
 
 
 def restore_keys(found: FoundInstance, keys: KeySelection, *, dry_run: bool, yes: bool) -> Mapping[str, Any]:
     """Restore the keys once the user has agreed, or count them. Returns the Job's result. Raises ValkeyctlError."""
     _require_primary(found)
+    require_template(found.api, found.namespace, found.instance, restore_keys_name(found.instance))
     origin = "its latest backup" if keys.backup == LATEST else f"backup {keys.backup}"
     what = f"keys that match '{escape(keys.pattern)}'"
     if not dry_run:
@@ -32,15 +33,25 @@ def restore_keys(found: FoundInstance, keys: KeySelection, *, dry_run: bool, yes
         )
     with backups_with_progress(found.api, found.namespace, found.instance) as backups:
         if dry_run:
-            return backups.restore_keys(keys, dry_run=True)
-        try:
-            result = backups.restore_keys(keys, dry_run=False)
-        except JobFailedError, JobStalledError, KeyboardInterrupt:
-            _record(found, f"began to restore the {what} from {origin}; the outcome is unknown", backups.operation)
-            raise
+            return _run_job(backups, keys, dry_run=True)
+        # The Job outlives a command that is killed or loses its connection.
+        verb = "overwrite" if keys.overwrite else "restore"
+        _record(found, f"began to {verb} the {what} from {origin}", backups.operation)
+        result = _run_job(backups, keys, dry_run=False)
         counts = ", ".join(f"{result[name]:,} {name}" for name in ("restored", "overwritten", "kept", "expired"))
         _record(found, f"{what} from backup {result['backup']}: {counts}", backups.operation)
     return result
+
+
+def _run_job(backups: Backups, keys: KeySelection, *, dry_run: bool) -> Mapping[str, Any]:
+    try:
+        return backups.restore_keys(keys, dry_run=dry_run)
+    except KeyboardInterrupt:
+        raise ValkeyctlError(
+            "the restore of the keys was interrupted",
+            cause="its Job is stopping, and any keys that it has written stay",
+            remedy="To finish it, run the command again.",
+        ) from None
 
 
 def _require_primary(found: FoundInstance) -> None:

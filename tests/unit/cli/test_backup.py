@@ -108,8 +108,26 @@ def test_restore_of_keys_asks_first_and_is_recorded(
     jobs.play(lambda: jobs.succeed(**result, dryRun=False), lambda: jobs.fail("it stopped"))
     assert json.loads(run(*command, "--yes", "--json").stdout)["restored"] == 1200
     assert "OVERWRITTEN" in run(*command, "--overwrite", "--yes").stderr
-    (author, done), (_, failed) = history()
-    assert (author, "1,200 restored" in done, "began" in failed) == ("on-call", True, True)
+    (author, began), (_, done), (_, failed) = history()
+    assert (author, "began" in began, "1,200 restored" in done, "overwrite" in failed) == ("on-call", True, True, True)
+
+
+def test_interrupted_restore_of_keys_stops_its_job_and_is_in_the_history(
+    run: Run, fake: FakeApi, jobs: FakeJobs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Ctrl-C is how a user stops an `--overwrite` with the wrong pattern. A kill leaves no time to write an entry."""
+    recorded_by_then = list[str]()
+
+    def interrupt(*_: object, **__: object) -> None:
+        data = fake.objects[f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-status"]["data"]
+        recorded_by_then.extend(entry.kind for entry in parse_history(data))
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("valkeyctl.operations.steps.backup.runner._Run.follow", interrupt)
+    cron_job(fake, f"{INSTANCE}-keys", "restore-keys")
+    result = run("backup", "restore-keys", INSTANCE, "--match", "*", "--overwrite", "--yes")
+    assert (jobs.created, jobs.existing, recorded_by_then) == (1, [], ["Restore"])
+    assert (result.exit_code, "continues" in result.stderr) == (1, False)
 
 
 def test_status_names_the_backup_before_an_empty_restart(run: Run, fake: FakeApi, api: Api) -> None:
@@ -165,6 +183,7 @@ def test_failed_job_exits_with_its_cause_and_fix(run: Run, fake: FakeApi, jobs: 
 
 def test_mistakes_start_no_job(run: Run, api: Api, jobs: FakeJobs) -> None:
     assert "`backup.destination`" in run("backup", "list", INSTANCE).stderr
+    assert "`backup.destination`" in run("backup", "restore-keys", INSTANCE, "--match", "*").stderr
     assert run("backup", "verify", INSTANCE, "$(SECRET)").exit_code == 2
     write_status(
         api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Paused", desired=DesiredState(replicas=1, paused=True))

@@ -15,7 +15,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import backup_name, restore_keys_name, verify_name
 from valkeyctl.operations.steps.backup.runner import ReadyJob, ready_job, run_job
-from valkeyctl.operations.steps.pods.jobs import job_from, main_container, read_template
+from valkeyctl.operations.steps.pods.jobs import delete_job, job_from, main_container, read_template
 
 #: The duration of a download depends on the user's network, so `backup.timeoutSeconds` does not apply to it.
 _DOWNLOAD_DEADLINE_S = 24 * 3600
@@ -74,10 +74,18 @@ class Backups:
         return ready_job(self.api, job, self.operation, action="the download")
 
     def restore_keys(self, keys: KeySelection, *, dry_run: bool) -> Mapping[str, Any]:
-        """Add keys of a backup to the running instance, or only count them. Returns what has become of each match."""
+        """Add keys of a backup to the running instance, or only count them. Returns what has become of each match.
+
+        A KeyboardInterrupt deletes the Job, which would otherwise go on changing the data.
+        """
         flags = [flag for flag, is_set in (("--overwrite", keys.overwrite), ("--dry-run", dry_run)) if is_set]
         args = ["restore-keys", keys.backup, f"--match-hex={keys.pattern.hex()}", *flags]
-        return self._run(restore_keys_name(self.instance), "keys", "the restore of the keys", args)
+        job = self._job(restore_keys_name(self.instance), "keys", args)
+        try:
+            return run_job(self.api, job, self.operation, action="the restore of the keys")
+        except KeyboardInterrupt:
+            delete_job(self.api, self.namespace, job["metadata"]["name"])
+            raise
 
     def release(self, name: str) -> Mapping[str, Any]:
         """Return a held backup to retention, which also clears the flag of the smaller backups after it."""
