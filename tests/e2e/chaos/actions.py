@@ -226,11 +226,19 @@ class Actions:
     def config_set(self) -> None:
         """Override a directive on all members, and end the override. The value differs from those of `settings`."""
         value = f"100{self._token}"
+        pods = [pod for name in INSTANCES for pod in self._instances.servers(name)]
+
+        def values() -> set[str]:
+            replies = (probe.command(self._kube, self._namespace, pod, "CONFIG GET slowlog-max-len") for pod in pods)
+            return {reply.split()[1] for reply in replies}
+
+        before = values()
         for name in INSTANCES:
             self._valkeyctl("config", "set", name, "slowlog-max-len", value, "--for", "1h")
             self._undo.callback(self._valkeyctl, "override", "end", name, "slowlog-max-len")
-            for pod in self._instances.servers(name):
-                assert value in probe.command(self._kube, self._namespace, pod, "CONFIG GET slowlog-max-len").split()
+        assert values() == {value}
+        self._undo.close()
+        eventually("the members return to the spec", lambda: values() == before, timeout_s=RESUME_TIMEOUT_S)
 
     def _valkeyctl(self, *arguments: str) -> None:
         self._stack.valkeyctl(*arguments, "--yes", "--namespace", self._namespace, timeout_s=ROLLOUT_TIMEOUT_S)

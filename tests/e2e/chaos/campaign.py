@@ -16,13 +16,15 @@ from tests.e2e.chaos.clients import Workload
 from tests.e2e.chaos.degraded import pair
 from tests.e2e.chaos.history import RESUME_TIMEOUT_S, History, Outcome
 from tests.e2e.chaos.instances import Instances
-from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, Pair, Step, default_specs, replay_of, specs_of
+from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, Action, Pair, Step, default_specs, replay_of, specs_of
 from tests.e2e.chaos.two_nodes import TwoNodes
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import ARTIFACTS, Sandbox
 
 log = logging.getLogger(__name__)
+#: The commands need that because an agent that is about to spread the primaries could demote their victim first.
+_NEED_SPREAD_PRIMARIES = {*NODE_FAULTS, Action.CLI_SWITCHOVER, Action.REPLACE, Action.HOLD}
 
 
 class Campaign:
@@ -79,7 +81,7 @@ class Campaign:
                 pair.perform(step.action, instances, history)
             else:
                 Actions(instances, history, self._two_nodes).perform(step.action)
-            instances.wait_until_ready(spread=not following or following.action in NODE_FAULTS)
+            instances.wait_until_ready(spread=not following or following.action in _NEED_SPREAD_PRIMARIES)
             stalled = wait_for_writes(history, [client for client in history.clients if client.node])
             assert not stalled, f"the instances are Ready, but these clients cannot write: {stalled}"
             eventually("all keys are read", self._workload.read_back, timeout_s=RESUME_TIMEOUT_S)
