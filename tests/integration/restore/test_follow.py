@@ -315,6 +315,8 @@ def test_expiring_fields_are_no_difference(
 
 def test_expiry_saves_and_reads_do_not_delay_the_cutover(origin: Servers, target: Servers) -> None:
     origin.write(*(("SET", f"brief:{number}", 1, "PX", 500 + 20 * number) for number in range(3000)))
+    # The server samples few keys at a time, so it takes a while until it finds an expired one in most cycles.
+    wait_until(lambda: int(info(origin.first)["expired_keys"]) >= 50)
     with mirror_of(origin, target) as mirror, repeating(lambda: origin.on_all(("GET", "key:1"))):
         origin.on_all(("SAVE",))
         end = Cutover(mirror, 1.0)
