@@ -34,6 +34,7 @@ CONTAINERS = {
     "acl",
     "client",
     "cluster",
+    "command",
     "commandlog",
     "config",
     "function",
