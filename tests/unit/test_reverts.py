@@ -34,7 +34,7 @@ GUARDED = {
     "backup.schedule": [RETENTION],
     "bootstrap": [
         "integration/restore/test_bootstrap.py::test_restore_in_place_runs_once_per_token",
-        "unit/operations/test_source.py::test_source_is_refused_after_the_cutover_even_if_pulumi_did_not_record_that",
+        "integration/restore/test_cutover.py::test_cutover_fails_while_the_source_is_written",
     ],
     "config": [
         EVICTION,
