@@ -7,8 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import repeat
 
-from valkeyctl.cli.backups import BackupOverview, backup_overview
-from valkeyctl.cli.history import LastPromotion, last_promotion
+from valkeyctl.cli.backup.backups import BackupOverview, backup_overview
 from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.manual_changes import WRONG_ENDPOINTS, change_conditions
 from valkeyctl.cli.members import (
@@ -33,6 +32,7 @@ from valkeyctl.cli.memory import (
 )
 from valkeyctl.cli.moving import bootstrap_conditions, moved_conditions
 from valkeyctl.cli.placement import eviction_commands, partition_advice, partition_warning, with_remedy
+from valkeyctl.cli.roles.history import LastPromotion, last_promotion
 from valkeyctl.cli.rollout import trial_conditions, with_volume_changes
 from valkeyctl.cli.volumes import expansion_conditions
 from valkeyctl.dataplane.cluster.conditions import Report, report

@@ -1,7 +1,7 @@
 """The dynamic resource that waits for a cert-manager Certificate."""
 
 from valkeyctl.operations.check.conflicts import await_issued_certificate
-from valkeyctl.operations.check.tls import check_issued_certificate
+from valkeyctl.operations.check.network.tls import check_issued_certificate
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed
 from valkeyctl.providers.base import Props, Provider

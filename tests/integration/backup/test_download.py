@@ -19,7 +19,7 @@ from tests.integration.backup.instances import INSTANCE, NAMESPACE
 from tests.integration.backup.job_pod import MODULE, JobPod, job
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup import fake_jobs
-from valkeyctl.cli import download
+from valkeyctl.cli.backup import download
 from valkeyctl.cli.main import app
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.status import InstanceStatus, write_status

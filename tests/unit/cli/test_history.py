@@ -2,8 +2,8 @@
 
 import pytest
 
-from valkeyctl.cli.history import last_promotion, print_history
 from valkeyctl.cli.members import MemberOverview
+from valkeyctl.cli.roles.history import last_promotion, print_history
 from valkeyctl.kube.records.history import EntryKind, HistoryEntry, Promotion
 
 HISTORY = (

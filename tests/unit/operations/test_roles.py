@@ -17,7 +17,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.placement.primaries import majority_switchovers
 from valkeyctl.dataplane.placement.spread import ShardRoles, spread
 from valkeyctl.dataplane.placement.tolerance import Placement
-from valkeyctl.kube.pods.avoided import read_avoided_nodes
+from valkeyctl.kube.avoided_nodes import read_avoided_nodes
 from valkeyctl.kube.records.compatibility import RELEASE
 from valkeyctl.kube.records.desired_state import write_desired_state
 from valkeyctl.kube.records.overrides import OverrideKind, add_overrides, new_override

@@ -9,8 +9,8 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, terminating
+from valkeyctl.kube.avoided_nodes import read_recorded_nodes
 from valkeyctl.kube.labels import FAILOVER
-from valkeyctl.kube.pods.avoided import read_recorded_nodes
 from valkeyctl.kube.pods.workloads import requested_members
 from valkeyctl.kube.records.desired_state import read_desired_state
 

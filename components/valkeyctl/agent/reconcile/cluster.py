@@ -27,7 +27,7 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import ClusterView, Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.pods.avoided import read_recorded_nodes
+from valkeyctl.kube.avoided_nodes import read_recorded_nodes
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredCluster

@@ -28,18 +28,18 @@ from valkeyctl.cli.options import (
     validate_pattern,
     validate_series,
 )
-lazy from valkeyctl.cli import destination as local
-lazy from valkeyctl.cli.backups import (
+lazy from valkeyctl.cli.backup import destination as local
+lazy from valkeyctl.cli.backup.backups import (
     backups_with_progress,
     console_output,
     print_backups,
     print_created,
     print_verified,
 )
+lazy from valkeyctl.cli.backup.destination import LocalBackups
+lazy from valkeyctl.cli.backup.download import download_backup
+lazy from valkeyctl.cli.backup.restore_keys import describe_restored, restore_keys
 lazy from valkeyctl.cli.confirmation import confirm
-lazy from valkeyctl.cli.destination import LocalBackups
-lazy from valkeyctl.cli.download import download_backup
-lazy from valkeyctl.cli.restore_keys import describe_restored, restore_keys
 lazy from valkeyctl.cli.tables import camel_case
 lazy from valkeyctl.cli.upload.files import local_data
 lazy from valkeyctl.cli.upload.objects import new_target

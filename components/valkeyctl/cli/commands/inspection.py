@@ -26,7 +26,6 @@ from valkeyctl.cli.options import (
 lazy from valkeyctl.cli.collect import Overview, overview, overviews
 lazy from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
 lazy from valkeyctl.cli.doctor import Level, diagnose, print_findings
-lazy from valkeyctl.cli.history import history_as_json, print_history
 lazy from valkeyctl.cli.load.display import print_load
 lazy from valkeyctl.cli.load.rebalance import measure, print_proposal, propose
 lazy from valkeyctl.cli.load.sample import connections
@@ -35,6 +34,7 @@ lazy from valkeyctl.cli.load.top import Top
 lazy from valkeyctl.cli.logs import InstanceLogs, print_log
 lazy from valkeyctl.cli.lookup import find_instances, not_found_message
 lazy from valkeyctl.cli.report import Report
+lazy from valkeyctl.cli.roles.history import history_as_json, print_history
 lazy from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, camel_case, exit_code_of, print_overviews
 lazy from valkeyctl.dataplane.errors import ValkeyctlError
 lazy from valkeyctl.dataplane.model import CLIENT_PORT, DEFAULT_NAMESPACE, MAX_SHARDS

@@ -26,9 +26,9 @@ from valkeyctl.dataplane.replication.observe import query_members
 from valkeyctl.dataplane.view import ClusterView, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.snapshot import Snapshot, prefetching
+from valkeyctl.kube.avoided_nodes import read_avoided_nodes, read_cordoned_nodes, read_recorded_nodes
 from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.leases.reconcile import Lease, hold
-from valkeyctl.kube.pods.avoided import read_avoided_nodes, read_cordoned_nodes, read_recorded_nodes
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.history import EntryKind, HistoryEntry, append_history

@@ -17,9 +17,9 @@ from valkeyctl.dataplane.placement.primaries import majority_switchovers
 from valkeyctl.dataplane.placement.spread import ShardRoles
 from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.api.portforward import DIRECT, open_tunnel
+from valkeyctl.kube.avoided_nodes import read_cordoned_nodes, read_recorded_nodes
 from valkeyctl.kube.labels import REPLICA
 from valkeyctl.kube.leases.reconcile import Lease
-from valkeyctl.kube.pods.avoided import read_cordoned_nodes, read_recorded_nodes
 from valkeyctl.kube.records.compatibility import IncompatibleReleaseError, is_newer, refuse_newer
 from valkeyctl.kube.records.delegation import PROMOTION_PATH, DelegationResult, PromotionRequest
 from valkeyctl.kube.records.history import EntryKind

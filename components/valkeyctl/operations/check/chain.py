@@ -25,12 +25,10 @@ from valkeyctl.operations.check import (
     port_forward,
     prefetch,
     quota,
-    restricted_ingress,
     retention,
-    sentinel_tls,
     temporary_replicas,
-    tls,
 )
+from valkeyctl.operations.check.network import restricted_ingress, sentinel_tls, tls
 from valkeyctl.operations.check.persistence import deleted_claims, retained_data, storage, volumes
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.session import reading_once

@@ -18,8 +18,8 @@ from valkeyctl.kube.pods.state import NODE_LOST, pod_state_of
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.storage import has_claim
 from valkeyctl.kube.secrets import is_pod_running, mounted_certificates, read_certificates
+from valkeyctl.operations.check.network.tls import CONFIG_PATH, check_certificates, trust_problem, wait_until_issued
 from valkeyctl.operations.check.persistence.storage import volume_sets
-from valkeyctl.operations.check.tls import CONFIG_PATH, check_certificates, trust_problem, wait_until_issued
 from valkeyctl.operations.inputs.change import Change, PreflightInputs
 from valkeyctl.operations.inputs.session import read_published_state
 from valkeyctl.operations.steps.auth.pods import servers_using

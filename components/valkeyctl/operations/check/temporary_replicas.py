@@ -8,8 +8,8 @@ from functools import cache
 
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
+from valkeyctl.operations.check.network.tls import check_certificates
 from valkeyctl.operations.check.persistence.volumes import replaced_claims
-from valkeyctl.operations.check.tls import check_certificates
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.props import ExtraCopyMode
 from valkeyctl.operations.observe.instance import observe_pods

@@ -23,9 +23,9 @@ from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, SecretMissingError
+from valkeyctl.kube.avoided_nodes import read_avoided_nodes
 from valkeyctl.kube.endpointslices import ensure_endpoints, write_endpoints, write_slice
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
-from valkeyctl.kube.pods.avoided import read_avoided_nodes
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, read_pod_states

@@ -12,7 +12,7 @@ from tests.unit.providers.preflight_checks import refusals
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, OWNER_ANNOTATION, SENTINEL_NAME, SHARD_LABEL
-from valkeyctl.operations.check.restricted_ingress import refuse_widening
+from valkeyctl.operations.check.network.restricted_ingress import refuse_widening
 
 POLICIES = "/apis/networking.k8s.io/v1/namespaces/valkey/networkpolicies"
 BOTH = ["clients", "scrapers"]

@@ -10,7 +10,7 @@ from tests.unit.providers.instance import props
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.records.sentinel_tls import tls_annotations
-from valkeyctl.operations.check.sentinel_tls import check_sentinel_tls, disjoint_directive
+from valkeyctl.operations.check.network.sentinel_tls import check_sentinel_tls, disjoint_directive
 
 OLD, NEW = {"tls-protocols": "TLSv1.2"}, {"tls-protocols": "TLSv1.3"}
 

@@ -13,7 +13,7 @@ from tests.unit.providers.instance import NAMESPACE, props
 from tests.unit.providers.requests import first_request
 from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
-from valkeyctl.operations.check.tls import refuse_issuer_change, trust_problem
+from valkeyctl.operations.check.network.tls import refuse_issuer_change, trust_problem
 from valkeyctl.providers.certificate import IssuedCertificateProvider
 
 Object = dict[str, Any]

@@ -9,7 +9,7 @@ from valkeyctl.dataplane.placement.avoidance import AVOIDANCE_REMEDY, describe_a
 from valkeyctl.dataplane.placement.primaries import with_protected_majority, with_spread_primaries
 from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.view import ClusterView
-from valkeyctl.kube.pods.avoided import read_avoided_nodes
+from valkeyctl.kube.avoided_nodes import read_avoided_nodes
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.inputs.session import ClusterSession

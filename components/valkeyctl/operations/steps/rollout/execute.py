@@ -24,7 +24,7 @@ from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
 from valkeyctl.dataplane.view import ClusterView
 from valkeyctl.dataplane.wait import POLL_S, Poll
-from valkeyctl.kube.pods.avoided import read_avoided_nodes
+from valkeyctl.kube.avoided_nodes import read_avoided_nodes
 from valkeyctl.operations.inputs.session import ClusterSession
 from valkeyctl.operations.plan.rollout import plan_rollout
 from valkeyctl.operations.plan.rollout_model import (

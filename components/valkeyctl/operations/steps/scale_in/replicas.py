@@ -19,7 +19,7 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
-from valkeyctl.kube.pods.avoided import read_avoided_nodes
+from valkeyctl.kube.avoided_nodes import read_avoided_nodes
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.state import read_failover_modes, read_pod_states
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from valkeyctl.backup.serve import Offer, OfferedFile, make_offer
 from valkeyctl.backup.storage import CHUNK_BYTES, PARTIAL_SUFFIX, Meter, Storage
-from valkeyctl.cli.destination import LocalBackups
+from valkeyctl.cli.backup.destination import LocalBackups
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.progress import format_bytes

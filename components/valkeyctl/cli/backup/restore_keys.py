@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from valkeyctl.backup.names import LATEST
-from valkeyctl.cli.backups import backups_with_progress
+from valkeyctl.cli.backup.backups import backups_with_progress
 from valkeyctl.cli.confirmation import confirm
 from valkeyctl.cli.load.slow_log import escape
 from valkeyctl.cli.lookup import FoundInstance

@@ -1,0 +1,1 @@
+"""What the commands of `valkeyctl backup` do on the user's machine, and their output."""

@@ -1,0 +1,1 @@
+"""The checks of TLS and of the NetworkPolicies that select the Pods."""
