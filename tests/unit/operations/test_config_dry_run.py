@@ -19,7 +19,7 @@ from tests.unit.providers.instance import props
 from tests.unit.providers.requests import first_request
 from valkeyctl.dataplane.errors import ChangeRefusedError, ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.operations.apply.preparation import trial
+from valkeyctl.operations.apply.preparation import capacity
 from valkeyctl.operations.inputs.change import parse_preflight
 from valkeyctl.operations.steps.config.dry_run import ConfigRejectedError, dry_run_sentinel_image
 from valkeyctl.providers.preflight import PreflightProvider
@@ -116,12 +116,12 @@ def test_sentinel_image_without_a_shell_is_refused_before_the_update(fake: FakeA
 def test_trial_needs_room_for_every_temporary_replica(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, *, has_room: bool
 ) -> None:
-    monkeypatch.setattr(trial, "first_replicas", lambda _: [Member(0, 1), Member(1, 1)])
+    monkeypatch.setattr(capacity, "first_replicas", lambda _: [Member(0, 1), Member(1, 1)])
     started = pod(0)["status"]
     statuses = iter((started, started if has_room else UNSCHEDULABLE))
     node = DryRunNode(fake, lambda _spec: next(statuses))
     templates = json.dumps([["sessions-s0", "", {"metadata": {"labels": {}}, "spec": {"containers": [{"name": "a"}]}}]])
     with nullcontext() if has_room else pytest.raises(ChangeRefusedError, match=r"replica s1-1.*PodUnschedulable"):
-        trial.run_trials(change({}, props(fake, pod_templates=templates, timeout_s=0.1)))
+        capacity.dry_run_capacity(change({}, props(fake, pod_templates=templates, timeout_s=0.1)))
     assert len(node.jobs) == 2
     assert not any(path.startswith((JOBS, PODS) if has_room else JOBS) for path in fake.objects)

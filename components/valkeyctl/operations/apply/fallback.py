@@ -17,7 +17,7 @@ from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.observe.temporary_replicas import certificate_obstacle
 from valkeyctl.operations.plan.model import SpecOverrides
-from valkeyctl.operations.steps.pods.trial import Trial, replica_pod, run_at_once, trial_inputs
+from valkeyctl.operations.steps.pods.trial_pods import TrialPod, replica_pod, run_at_once, trial_inputs
 from valkeyctl.operations.steps.rollout.temporary_replicas import refuse_retained_claims
 
 _REVERT = "or revert the change. Until then, a Pod that is recreated gets the new template."
@@ -51,8 +51,8 @@ def check_fallback(
     workload = min(discovery.workloads(), key=name_of)
     spec = template_of(workload)["spec"]
     storage = desired.volumes or storage_of(workload)
-    trials = [
-        Trial(
+    trial_pods = [
+        TrialPod(
             f"the temporary replica {member}",
             replica_pod(spec, member.shard, storage, api.added_metadata),
             f"Make room for one more Pod per shard, {_REVERT}",
@@ -60,7 +60,7 @@ def check_fallback(
         for member in members
     ]
     try:
-        run_at_once(trials, trial_inputs(desired.ref, workload, desired.timeout_s), engine)
+        run_at_once(trial_pods, trial_inputs(desired.ref, workload, desired.timeout_s), engine)
     except ChangeRefusedError as error:
         error.what = (
             "Kubernetes can neither update every Pod in place nor provide a temporary replica; no Pod was replaced"

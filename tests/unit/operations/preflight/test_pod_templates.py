@@ -181,7 +181,7 @@ def test_only_overlapping_budgets_are_deleted_early(
     assert [path.rpartition("/")[2] for path in fake.objects if path.startswith(budgets)] == kept
 
 
-@pytest.mark.parametrize("step", ["dry_run_config", "run_trials", "prepare_scale_in", "pause_or_resume"])
+@pytest.mark.parametrize("step", ["dry_run_config", "dry_run_capacity", "prepare_scale_in", "pause_or_resume"])
 def test_refused_update_keeps_the_previous_budget(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     news = storage_inputs(fake, 1)
     olds = news | {"objects": [{"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "name": "sessions"}]}

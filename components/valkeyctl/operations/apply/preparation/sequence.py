@@ -1,12 +1,12 @@
 """The order of the preparations. A preview runs none of them.
 
-The dry runs and trials belong here rather than to the checks, because they start Jobs or send commands to a server.
+The dry runs belong here rather than to the checks, because they start Jobs or send commands to a server.
 """
 
 from valkeyctl.operations.apply.preparation import objects
+from valkeyctl.operations.apply.preparation.capacity import dry_run_capacity
 from valkeyctl.operations.apply.preparation.expansion import expand_claims
 from valkeyctl.operations.apply.preparation.loadable import prepare_data
-from valkeyctl.operations.apply.preparation.trial import run_trials
 from valkeyctl.operations.check.immutable import refuse_topology_change
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.steps import added_selector
@@ -53,7 +53,7 @@ def prepare_update(change: Change) -> None:
     dry_run_agent_image(change)
     if change.new.cluster is not None:
         require_shard_capacity(change.as_pause, change.new.cluster, change.engine)
-    run_trials(change)
+    dry_run_capacity(change)
 
     if change.new.has_servers:
         objects.ensure_shared_objects(change)

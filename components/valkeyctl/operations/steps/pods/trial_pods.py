@@ -36,7 +36,7 @@ _SMALL = {"cpu": "50m", "memory": "32Mi"}
 
 
 @dataclass(frozen=True)
-class Trial:
+class TrialPod:
     """An idle Pod. `subject` is what it stands for, and `remedy` what to do if it cannot start."""
 
     subject: str
@@ -45,7 +45,7 @@ class Trial:
 
 
 def trial_inputs(ref: InstanceRef, workload: Object, timeout_s: float) -> PreflightInputs:
-    """Return the inputs of `run_at_once` for a trial after `Preflight`, when the `workload` has its template."""
+    """Return the inputs of `run_at_once` for trial Pods after `Preflight`, when the `workload` has its template."""
     templates = (PodTemplate(name_of(workload), "", template_of(workload)),)
     return PreflightInputs(**vars(ref), pod_templates=templates, timeout_s=timeout_s)
 
@@ -90,8 +90,8 @@ def replica_pod(spec: Object, shard: int, storage: Storage, added: AddedMetadata
     }
 
 
-def run_at_once(trials: Sequence[Trial], new: PreflightInputs, engine: Engine) -> None:
-    """Start the Pods of all trials, and delete them again.
+def run_at_once(trial_pods: Sequence[TrialPod], new: PreflightInputs, engine: Engine) -> None:
+    """Start all trial Pods, and delete them again.
 
     Raises ChangeRefusedError if one cannot start within `new.timeout_s`. Only warns if Jobs are not allowed.
     """
@@ -100,20 +100,20 @@ def run_at_once(trials: Sequence[Trial], new: PreflightInputs, engine: Engine) -
     jobs: list[Object] = []
     try:
         with ExitStack() as stack:
-            for trial in trials:
+            for trial in trial_pods:
                 job = temporary_job(api, new, "trial", trial.pod, ttl_s=ttl_s)
                 jobs.append(stack.enter_context(job))
             poll = Poll("the trial Pods", Deadline.after(new.timeout_s), POLL_S, engine)
-            for trial, job in zip(trials, jobs, strict=True):
+            for trial, job in zip(trial_pods, jobs, strict=True):
                 _await_start(api, job, trial, new, poll)
     except ApiForbiddenError as error:
-        engine.warn(f"skipped the trial of {trials[0].subject}: {error.cause}")
+        engine.warn(f"skipped the trial of {trial_pods[0].subject}: {error.cause}")
     # The members need the room and the quota of these Pods.
     poll = Poll("the trial Pods to stop", _CLEANUP_TIMEOUT_S, POLL_S, engine)
     poll.until(lambda: not any(pods_of(api, job) for job in jobs))
 
 
-def _await_start(api: Api, job: Object, trial: Trial, new: PreflightInputs, poll: Poll) -> None:
+def _await_start(api: Api, job: Object, trial: TrialPod, new: PreflightInputs, poll: Poll) -> None:
     started_at = time.monotonic()
     cause = ""
     for _, found in follow_job(api, job, poll, is_temporary=True):
