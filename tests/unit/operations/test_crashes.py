@@ -14,7 +14,7 @@ from tests.unit.operations.templated_pods import (
     rolled_out_to_replicas,
     template,
 )
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.labels import CONTROLLER_REVISION_LABEL
 from valkeyctl.kube.pods.state import VolumeChange
@@ -54,6 +54,20 @@ def test_crash_of_a_new_pod_fails_the_update_and_names_its_exit(container: Objec
 def test_good_rollout_does_not_wait_at_its_end() -> None:
     shard = rolled_out_to_replicas(template(**VARIABLE))
     assert not shard.begin().wait(shard.members, SILENT)
+
+
+def test_new_release_must_stay_ready_even_without_a_rollout() -> None:
+    shard = Shard(size=1)
+    shard.create(0, 5)
+    canary = shard.begin()
+    canary.deadline.stall_timeout_s = 0
+    with pytest.raises(DeadlineExceededError, match=r"timed out .* Ready for 135 s .* the previous release"):
+        canary.wait(shard.members, SILENT, tries_code=True)
+    shard.crash(0, restarted())
+    with pytest.raises(BlockedError, match="sessions-s0-0 has crashed"):
+        canary.wait(shard.members, SILENT, tries_code=True)
+    shard.create(0, 135)
+    assert not canary.wait(shard.members, SILENT, tries_code=True)
 
 
 def transformed() -> Object:

@@ -64,6 +64,7 @@ class LargeCluster(Rollout[ClusterSpec, ClusterView, Action]):
         self.drained: set[Member] = set()
         self.crashed: set[Member] = set()
         self.unready: set[Member] = set()
+        self.overrides: dict[Member, dict[str, Any]] = {}
         self.crashes_after_s = float("inf")
         self.most_down = 0
         server = formed(spec_of(1, 0)).view().nodes[Member(0, 0)]
@@ -118,7 +119,7 @@ class LargeCluster(Rollout[ClusterSpec, ClusterView, Action]):
             PodState(m, f"t-{m}", "Running", outdated=m not in self.replaced_at, server_running=up, ready=up)
             for m, up in running.items()
         ]
-        pods = [replace(pod, uid=self._uid(pod.member)) for pod in pods]
+        pods = [replace(pod, uid=self._uid(pod.member), **self.overrides.get(pod.member, {})) for pod in pods]
         restarted = {member for member, at in self.replaced_at.items() if self.now - at >= self.crashes_after_s}
         return [replace(pod, crashes=(CRASH,)) if pod.member in restarted else pod for pod in pods]
 
@@ -252,3 +253,66 @@ def test_no_pod_is_replaced_once_one_of_many_new_pods_has_crashed(cluster: Large
         cluster.run()
     assert 1 < len(cluster.replaced_at) < len(SPEC.members)
     assert max(cluster.replaced_at.values()) < min(cluster.replaced_at.values()) + cluster.crashes_after_s
+
+
+FIRST = Member(0, 1)
+
+
+def test_unready_sidecar_is_awaited_before_the_crash_of_an_unready_pod_is_reported(cluster: LargeCluster) -> None:
+    cluster.replaced_at[FIRST] = -POD_START_S
+    cluster.replacer.canary.record_replaced(PodState(FIRST, "t-s0-1", "Running", uid="old"))
+    cluster.overrides[FIRST] = {"ready": False, "crashes": (CRASH,), "unready_sidecars": ("logger",)}
+    with pytest.raises(DeadlineExceededError, match="container logger of Pod t-s0-1"):
+        cluster.run()
+    cluster.overrides[FIRST]["unready_sidecars"] = ()
+    with pytest.raises(BlockedError, match=r"^t: the new Pod t-s0-1 has crashed"):
+        cluster.run()
+    assert list(cluster.replaced_at) == [FIRST]
+
+
+@pytest.mark.parametrize(
+    ("member", "flaw", "is_bypassed"),
+    [
+        pytest.param(FIRST, {}, False, id="healthy"),
+        pytest.param(FIRST, {"ready": False}, True, id="unready itself"),
+        pytest.param(Member(5, 1), {"ready": False}, False, id="another is unready"),
+        pytest.param(Member(5, 1), {"unready_sidecars": ("logger",)}, True, id="sidecar of an outdated Pod"),
+        pytest.param(Member(5, 1), {"untried": True, "evictable": True}, True, id="canary"),
+        pytest.param(Member(5, 1), {"untried": True, "evictable": True, "terminating": True}, False, id="drain"),
+    ],
+)
+def test_budget_is_bypassed_only_if_waiting_would_not_free_it(
+    cluster: LargeCluster, member: Member, flaw: dict[str, Any], *, is_bypassed: bool
+) -> None:
+    cluster.replaced_at[Member(9, 1)] = 0.0  # It uses up the budget.
+    cluster.replacer.pods = [replace(pod, **flaw) if pod.member == member else pod for pod in cluster.replacer.pods]
+    assert cluster.replacer.replace(Replace((FIRST,))) is is_bypassed
+
+
+def test_migration_replaces_only_the_outdated_pod_that_holds_it_up(
+    cluster: LargeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    blocker = Member(7, 1)
+    cluster.overrides[blocker] = {"server_running": False}
+    cluster.replacer.refresh()
+    waiting = Steps((), (Wait(blocker, "it responds"),))
+    monkeypatch.setattr(cluster, "_plan", lambda *_: Done() if cluster.replaced_at else waiting)
+    cluster.replace_blocking_pods()
+    assert list(cluster.replaced_at) == [blocker]
+
+
+def test_migration_that_replacements_do_not_help_times_out(
+    cluster: LargeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster, "_plan", lambda *_: Steps((), (Wait(FIRST, "it responds"),)))
+    monkeypatch.setattr(cluster.replacer, "replace", lambda _step: cluster.sleep(1) or True)
+    with pytest.raises(DeadlineExceededError, match="slots remain to migrate; 256 of 256 Pods are outdated"):
+        cluster.replace_blocking_pods()
+
+
+def test_no_primary_moves_to_an_avoided_node(cluster: LargeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.overrides = {member: {"node": f"node{member.ordinal}"} for member in SPEC.members}
+    monkeypatch.setattr(execute, "read_avoided_nodes", lambda *_: frozenset({"node1"}))
+    with pytest.raises(DeadlineExceededError, match="until the replica has moved"):
+        cluster.run()
+    assert set(cluster.primaries.values()) == {0}
