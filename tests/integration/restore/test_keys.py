@@ -116,7 +116,7 @@ def test_key_that_a_client_creates_meanwhile_is_kept(
         store_backup(servers, pod.storage)
         servers.on_all(("FLUSHALL",))
         # This runs between the test for the key and its write.
-        monkeypatch.setattr(merge, "_require_memory", lambda *_: servers.write(("SET", "cart", "new")))
+        monkeypatch.setattr(merge.Merge, "_require_memory", lambda *_: servers.write(("SET", "cart", "new")))
         assert counts_of(restore_keys(pod, servers, scratch, "cart")) == (1, 0, 0, 1, 0)
         assert execute(servers.first, ("GET", "cart"), ("DBSIZE",)) == [b"new", 1]
 
@@ -144,7 +144,7 @@ def test_interrupted_large_key_leaves_nothing(
 
 
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru", "allkeys-lru"])
-def test_only_a_cache_evicts_other_keys_for_the_restored_ones(policy: str, pod: JobPod, scratch: ScratchServer) -> None:
+def test_only_a_cache_evicts_other_keys_and_only_on_request(policy: str, pod: JobPod, scratch: ScratchServer) -> None:
     # The backup creates a replication backlog, whose default size is all of this `maxmemory`.
     with running(NEWEST, **{"repl-backlog-size": "256kb"}) as servers:
         servers.write(*(("SET", f"shop:{number}", "x" * 2000) for number in range(6000)))
@@ -153,13 +153,18 @@ def test_only_a_cache_evicts_other_keys_for_the_restored_ones(policy: str, pod: 
         servers.write(*(("SET", f"session:{number}", "x", "EX", 3600) for number in range(1000)))
         dry_run = restore_keys(pod, servers, scratch, "shop:*", "--dry-run")
         outcome = restore_keys(pod, servers, scratch, "shop:*")
+        assert info(servers.first, "stats")["evicted_keys"] == "0"
+        assert ("may not fit" in dry_run.log, "maxmemory" in outcome.error.cause) == (True, True)
+        assert "after writing at least" in outcome.error.what
+        assert ("--allow-data-loss" in outcome.error.remedy) == (policy == "allkeys-lru")
+        servers.write(("SET", "client", "can still write"))
+
+        outcome = restore_keys(pod, servers, scratch, "shop:*", "--allow-eviction")
         if policy == "allkeys-lru":
-            assert (outcome.result["restored"], "evicted" in outcome.log) == (6000, True)
+            assert (outcome.result["matched"], "evicted" in outcome.log) == (6000, True)
         else:
-            assert ("may not fit" in dry_run.log, "maxmemory" in outcome.error.cause) == (True, True)
-            assert "after writing at least" in outcome.error.what
+            assert "maxmemory" in outcome.error.cause
             assert info(servers.first, "stats")["evicted_keys"] == "0"
-            servers.write(("SET", "client", "can still write"))
 
 
 def test_patterns_mean_what_they_mean_to_the_server() -> None:

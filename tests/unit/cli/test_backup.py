@@ -86,6 +86,12 @@ def test_delete_needs_a_name_and_a_confirmation(run: Run, fake: FakeApi, jobs: F
     assert main_container(jobs.job)["args"] == ["delete", NAME]
 
 
+def test_cause_of_a_failed_job_is_printed_once(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake)
+    jobs.play(lambda: jobs.fail("it cannot be deleted", "it is the only backup"))
+    assert run("backup", "delete", INSTANCE, NAME, "--yes").stderr.count("it is the only backup") == 1
+
+
 def test_restore_of_keys_asks_first_and_is_recorded(
     run: Run, fake: FakeApi, jobs: FakeJobs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -107,7 +113,9 @@ def test_restore_of_keys_asks_first_and_is_recorded(
 
     jobs.play(lambda: jobs.succeed(**result, dryRun=False), lambda: jobs.fail("it stopped"))
     assert json.loads(run(*command, "--yes", "--json").stdout)["restored"] == 1200
-    assert "OVERWRITTEN" in run(*command, "--overwrite", "--yes").stderr
+    question = run(*command, "--overwrite", "--allow-data-loss", "--yes").stderr
+    assert ("OVERWRITTEN" in question, "EVICTED" in question) == (True, True)
+    assert main_container(jobs.job)["args"][3:] == ["--overwrite", "--allow-eviction"]
     (author, began), (_, done), (_, failed) = history()
     assert (author, "began" in began, "1,200 restored" in done, "overwrite" in failed) == ("on-call", True, True, True)
 

@@ -14,7 +14,6 @@ from itertools import accumulate, count
 from valkey.crc import key_slot
 
 from valkeyctl.backup.connection import UnavailableError
-from valkeyctl.backup.dataset import MORE_MEMORY
 from valkeyctl.backup.report import PermanentError, Throttle
 from valkeyctl.backup.restore.pipeline import explaining_rejections
 from valkeyctl.backup.restore.rdb import KEY_OVERHEAD
@@ -47,6 +46,8 @@ _STAGED_KEY_IS_GONE = -1
 _COPIES = 2
 #: Longer than any Job runs. If a staged key expired halfway, the remaining pieces would create a wrong value.
 _STAGING_TTL_MS = 25 * 3600 * 1000
+_MAKE_ROOM = "Raise `maxmemory` with `valkeyctl config set`, or increase `resources.limits.memory`."
+_ALLOW_EVICTION = "To evict other keys instead, pass `--allow-data-loss`."
 
 
 @dataclass
@@ -78,6 +79,9 @@ class Merge:
     """One run of writes. Its methods raise UnavailableError or PermanentError, and leave `counts` as a lower bound.
 
     The scratch server can take longer than the primaries keep an idle connection, so each step has its own.
+
+    Attributes:
+        allow_eviction: Whether a server with an `allkeys-*` policy may evict other keys to make room.
     """
 
     instance: Instance
@@ -85,6 +89,7 @@ class Merge:
     throttle: Throttle
     overwrite: bool
     dry_run: bool
+    allow_eviction: bool
     counts: Counts = field(default_factory=Counts)
 
     def add(self, database: int, *, strings: Sequence[Entry] = (), dumped: Sequence[Entry] = ()) -> None:
@@ -116,7 +121,7 @@ class Merge:
         try:
             with self.instance.connect([primary]) as target:
                 target.select(database)
-                _require_memory(target, primary, large.memory_bytes)
+                self._require_memory(target, primary, large.memory_bytes)
                 sizes = target.build(large.staged, 0, _with_ttl(pieces, large.staged), large.length)
                 for sent in accumulate(sizes):
                     self.throttle.progress(f"restoring a large key: sent {format_bytes(sent)}")
@@ -142,11 +147,24 @@ class Merge:
                 due.append(write)
         if not due:
             return
-        _require_memory(target, primary, _COPIES * sum(write.size_bytes + KEY_OVERHEAD for write in due))
+        self._require_memory(target, primary, _COPIES * sum(write.size_bytes + KEY_OVERHEAD for write in due))
         with explaining_rejections("a key"):
             replies = target.run([("EVAL", _WRITE, 0, int(self.overwrite), *one.command) for one in due], writes=True)
         for write, existed in zip(due, replies, strict=True):
             self._count(write.size_bytes, existed=bool(existed))
+
+    def _require_memory(self, target: Target, primary: Primary, needed_bytes: int) -> None:
+        """Raise PermanentError if the writes would evict other keys without consent, or get clients rejected."""
+        (info,) = target.info()
+        free = free_bytes(info)
+        is_cache = info["maxmemory_policy"].startswith("allkeys-")
+        if free is None or needed_bytes <= free or (is_cache and self.allow_eviction):
+            return
+        raise PermanentError(
+            f"{primary.endpoint.pod} has no memory for more keys",
+            cause=f"the next ones need {format_bytes(needed_bytes)}, and `maxmemory` leaves {format_bytes(free)}",
+            remedy=f"{_MAKE_ROOM} {_ALLOW_EVICTION}" if is_cache else _MAKE_ROOM,
+        )
 
     def _owner(self, key: bytes) -> Primary:
         slot = key_slot(key)
@@ -216,19 +234,8 @@ def _with_ttl(pieces: Iterable[list[bytes]], staged: bytes) -> Iterator[list[byt
 
 
 def free_bytes(info: Mapping[str, str]) -> int | None:
-    """Return the memory that a server has left, or None if it has no limit or may evict any key, as a cache does."""
+    """Return the memory that a server has left, or None if it has no limit."""
     memory = parse_memory(info)
-    if memory is None or not memory.limit or memory.policy.startswith("allkeys-"):
+    if memory is None or not memory.limit:
         return None
     return max(0, memory.limit - memory.counted)
-
-
-def _require_memory(target: Target, primary: Primary, needed_bytes: int) -> None:
-    """Raise PermanentError if the writes would make the server evict other keys, or reject those of its clients."""
-    free = free_bytes(target.info()[0])
-    if free is not None and needed_bytes > free:
-        raise PermanentError(
-            f"{primary.endpoint.pod} has no memory for more keys",
-            cause=f"the next ones need {format_bytes(needed_bytes)}, and `maxmemory` leaves {format_bytes(free)}",
-            remedy=MORE_MEMORY,
-        )

@@ -35,6 +35,7 @@ def add_subcommand(add_parser: Callable[..., ArgumentParser]) -> None:
     parser.add_argument("--match-hex", type=bytes.fromhex, required=True, help="the glob pattern")
     parser.add_argument("--overwrite", action="store_true", help="also replace the keys that exist")
     parser.add_argument("--dry-run", action="store_true", help="only count the keys")
+    parser.add_argument("--allow-eviction", action="store_true", help="let a full cache evict other keys")
     parser.set_defaults(handler=_restore_keys)
 
 
@@ -44,7 +45,9 @@ def _restore_keys(job: Job, args: Namespace) -> dict[str, object]:
     storage = job.storage()
     manifest = find_backup(storage, args.name, creator=job.creator(), warn=job.report.warn)
     instance = Instance(lambda: job.endpoints().values(), job.credentials, job.encoding)
-    merge = Merge(instance, instance.discover(), Throttle(job.report), args.overwrite, args.dry_run)
+    merge = Merge(
+        instance, instance.discover(), Throttle(job.report), args.overwrite, args.dry_run, args.allow_eviction
+    )
     reader = _Reader(merge, compile_pattern(args.match_hex).fullmatch, job.report)
     counts = merge.counts
     before = _primaries_info(instance)

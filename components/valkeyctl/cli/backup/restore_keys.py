@@ -26,9 +26,10 @@ def restore_keys(found: FoundInstance, keys: KeySelection, *, dry_run: bool, yes
     what = f"keys that match '{escape(keys.pattern)}'"
     if not dry_run:
         existing = "will be OVERWRITTEN, and their current values are lost" if keys.overwrite else "are left alone"
+        eviction = " A full cache makes room for them, so other keys may be EVICTED." if keys.allow_eviction else ""
         confirm(
             f"{found.namespace}/{found.instance} will get the {what} from {origin}, in every database. "
-            f"Those that exist {existing}.",
+            f"Those that exist {existing}.{eviction}",
             yes=yes,
         )
     with backups_with_progress(found.api, found.namespace, found.instance) as backups:

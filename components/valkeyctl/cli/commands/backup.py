@@ -12,6 +12,7 @@ import typer
 from valkeyctl.backup.names import KEEP_DAYS, LATEST
 from valkeyctl.cli.commands.common import connect_api, exit_on_error, find_one, print_json
 from valkeyctl.cli.options import (
+    AllowDataLoss,
     ConfigFile,
     Context,
     Destination,
@@ -225,6 +226,7 @@ def restore_keys_of_backup(
     ],
     overwrite: Annotated[bool, typer.Option("--overwrite", description="Also replace the keys that exist.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", description="Only count the keys.")] = False,
+    allow_data_loss: AllowDataLoss = False,
     yes: Yes = False,
     namespace: Namespace = None,
     json_output: Json = False,
@@ -234,7 +236,8 @@ def restore_keys_of_backup(
     """Restore the missing keys that match a pattern into the running instance, with their TTLs."""
     with exit_on_error():
         found = find_one(instance, namespace, kubeconfig, context)
-        result = restore_keys(found, KeySelection(name, os.fsencode(match), overwrite), dry_run=dry_run, yes=yes)
+        keys = KeySelection(name, os.fsencode(match), overwrite, allow_eviction=allow_data_loss)
+        result = restore_keys(found, keys, dry_run=dry_run, yes=yes)
     if json_output:
         print_json(result)
     else:

@@ -27,11 +27,15 @@ class BackupNotConfiguredError(ValkeyctlError):
 
 @dataclass(frozen=True)
 class KeySelection:
-    """The keys to restore: those of `backup` that match the glob `pattern` and, without `overwrite`, are missing."""
+    """The keys to restore: those of `backup` that match the glob `pattern` and, without `overwrite`, are missing.
+
+    With `allow_eviction`, a full cache evicts other keys for them.
+    """
 
     backup: str
     pattern: bytes
     overwrite: bool
+    allow_eviction: bool
 
 
 @dataclass(frozen=True)
@@ -78,7 +82,8 @@ class Backups:
 
         A KeyboardInterrupt deletes the Job, which would otherwise go on changing the data.
         """
-        flags = [flag for flag, is_set in (("--overwrite", keys.overwrite), ("--dry-run", dry_run)) if is_set]
+        options = {"--overwrite": keys.overwrite, "--allow-eviction": keys.allow_eviction, "--dry-run": dry_run}
+        flags = [flag for flag, is_set in options.items() if is_set]
         args = ["restore-keys", keys.backup, f"--match-hex={keys.pattern.hex()}", *flags]
         job = self._job(restore_keys_name(self.instance), "keys", args)
         try:

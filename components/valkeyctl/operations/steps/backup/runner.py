@@ -239,6 +239,7 @@ class _Run:
             self._logs[name] = _RecordLog(self.api, self._namespace, name, main_container(job)["name"])
         records = self._logs[name].read_new()
         latest = self._progress
+        may_retry = job["spec"].get("backoffLimit") != 0  # Otherwise the error is raised, and would appear twice.
         for record in records:
             if record.type is RecordType.WARNING:
                 self.operation.warn(record.message)
@@ -246,7 +247,7 @@ class _Run:
                 latest = record.message
             elif record.type is RecordType.READY and record.result.get("request") == self._request:
                 self.ready = ReadyJob(self._namespace, name, record.result, self.action, self._logs[name])
-            elif record.type is RecordType.ERROR:
+            elif record.type is RecordType.ERROR and may_retry:
                 latest = f"attempt failed: {record.error.problem}"
             # After re-attaching, the log starts with old progress, of which only the latest matters.
             if not self._is_reattaching:
