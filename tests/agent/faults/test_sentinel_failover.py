@@ -87,13 +87,15 @@ def test_agents_restore_monitoring_while_they_wait_for_a_replica() -> None:
         assert "reconcile failed" not in pods.logs(), "the first reconcile is still waiting"
 
 
-def test_failover_stays_on_during_a_hold_in_which_the_sentinels_are_replaced() -> None:
+@pytest.mark.parametrize("replaced", [[1, 2], [0, 1, 2]], ids=["most", "all"])
+def test_failover_stays_on_during_a_hold_in_which_the_sentinels_are_replaced(replaced: list[int]) -> None:
     with sentinel_group("9.1") as (pods, sentinels):
         put_overrides(pods.fake, override(OverrideKind.HOLD), path=desired_state_path(NAMESPACE, INSTANCE))
         pods.kill_pod(THIRD)
         eventually(lambda: "reconcile postponed: the instance is on hold" in pods.logs(), pods)
-        sentinels.execute_on([1, 2], "SENTINEL REMOVE", NAME)
+        sentinels.execute_on(replaced, "SENTINEL REMOVE", NAME)
         eventually(lambda: len(sentinels.query().monitoring) == 3, pods, TIMEOUT_S / 3)
+        eventually(lambda: all(reply.replicas for reply in sentinels.query().replies.values()), pods)
         pods.kill_pod(FIRST)
         eventually(lambda: len(pods.primaries()) == 1, pods, FAILOVER_TIMEOUT_S)
 

@@ -33,7 +33,7 @@ from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action, Demote, Promote, Switchover
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
 from valkeyctl.dataplane.sentinel.conditions import SentinelReport, report_sentinels
-from valkeyctl.dataplane.sentinel.plan import missing_monitors
+from valkeyctl.dataplane.sentinel.plan import lost_monitors, missing_monitors
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
@@ -111,7 +111,8 @@ def recreate_endpoints(context: ReconcileContext, state: DesiredGroup) -> None:
 def restore_monitors(local: LocalMember, group: ReplicationGroup, state: DesiredGroup, primary: Member | None) -> None:
     """Send `SENTINEL MONITOR` where it is missing, and nothing else. `primary` is as in `SentinelSpec`. Idempotent."""
     with closing(sentinel_reconciler(local, group.dns, state, group.endpoints, primary)) as work:
-        steps = missing_monitors(work.spec, work.observe())
+        view = work.observe()
+        steps = missing_monitors(work.spec, view) or lost_monitors(work.spec, view)
         failed = work.apply(steps)
     for step in steps:
         if step not in failed:

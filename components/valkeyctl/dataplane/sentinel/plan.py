@@ -5,6 +5,7 @@ The entry point is `plan`. Each rule reads the `SentinelState` and adds steps, w
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Plan, PlanBuilder, Steps
@@ -257,6 +258,17 @@ def missing_monitors(spec: SentinelSpec, view: SentinelsView) -> list[Action]:
     if not isinstance(next_plan, Steps) or not SentinelState(spec, view).agreeing:
         return []
     return [step for step in next_plan.actions if isinstance(step, Monitor) and not isinstance(step, Remonitor)]
+
+
+def lost_monitors(spec: SentinelSpec, view: SentinelsView) -> list[Action]:
+    """Return the steps that let the Sentinels monitor the primary again after all of them have lost their state.
+
+    No Sentinel vouches for a primary then. It must therefore be the only one, and form a majority with its replicas.
+    """
+    state = SentinelState(replace(spec, primary=None), view)
+    if state.monitoring or state.failing_over or not state.majority_responds or state.primary is None:
+        return []
+    return [_monitor(state, Monitor, member, state.primary.member) for member in state.not_monitoring]
 
 
 def stop_monitoring(state: SentinelState, builder: PlanBuilder[Action]) -> None:

@@ -20,7 +20,7 @@ from valkeyctl.dataplane.replication.model import SwitchoverState
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
-from valkeyctl.dataplane.sentinel.plan import plan
+from valkeyctl.dataplane.sentinel.plan import lost_monitors, plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.view import Role
 
@@ -30,6 +30,17 @@ def test_unconfigured_sentinels_are_all_configured_at_once() -> None:
     world.sentinels = dict.fromkeys(world.sentinels)
     assert [type(step) for step in actions(world)] == [steps.Monitor] * 3
     assert actions(world)[0] == steps.Monitor(sentinel(0), NAME, address(0), 2, Parameters())
+
+
+def test_lost_monitors_return_only_to_an_undisputed_primary() -> None:
+    world = formed()
+    assert lost_monitors(world.spec, world.view()) == []
+    world.sentinels = dict.fromkeys(world.sentinels)
+    view = world.view()
+    assert lost_monitors(world.spec, view) == list(actions(world))
+    assert lost_monitors(world.spec, with_server(view, 1, role=Role.PRIMARY, upstream=None)) == []
+    assert lost_monitors(world.spec, without_server(without_server(view, 1), 2)) == []
+    assert lost_monitors(world.spec, unreachable_sentinel(unreachable_sentinel(view, 1), 2)) == []
 
 
 @pytest.mark.parametrize("wrong_address", [address(1), FOREIGN_ADDRESS], ids=["a replica", "a foreign server"])
