@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST
+from tests.agent.group_pods import FIRST, INSTANCE
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, SENTINEL, formed_group
 from tests.dataplane import cluster_helpers
@@ -16,6 +16,7 @@ from valkeyctl.backup.report import timestamp
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.records.data_loss import ShardContents
+from valkeyctl.kube.records.history import parse_history
 from valkeyctl.kube.records.status import InstanceStatus, LastBackup, ensure_status, read_status, write_last_backup
 
 BACKUP = "20261130-030000-4f9c"
@@ -155,3 +156,19 @@ def test_restart_reports_a_write_only_if_the_file_lacks_it(settings: dict[str, s
         time.sleep(TWO_POLLS_S)
         assert pods.execute(FIRST, "EXISTS", "late") == has_aof
         assert (status_of(pods.api, pods).lost_writes is None) is has_aof
+
+
+@pytest.mark.parametrize("mode", [LEASE, SENTINEL])
+def test_history_has_the_demotion_of_a_manually_promoted_replica(mode: str) -> None:
+    with formed_group("9.1", mode, replicas=1) as (pods, _):
+        status = f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-status"
+        pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
+
+        def demotions() -> list[str]:
+            entries = parse_history(pods.fake.objects[status]["data"])
+            return [entry.message for entry in entries if entry.kind == "Demotion"]
+
+        eventually(demotions, pods, 60)
+        (message,) = demotions()
+        assert pods.pods[SECOND].name in message
+        assert pods.primaries() == [FIRST]

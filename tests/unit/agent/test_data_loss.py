@@ -13,7 +13,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent import data_loss, history
 from valkeyctl.agent.recovery import empty_restart
 from valkeyctl.agent.recovery.empty_restart import EMPTIED_INTERVAL_S, EmptyRestartReporter
-from valkeyctl.agent.recovery.lost_writes import ObservedWrite
+from valkeyctl.agent.recovery.lost_writes import ObservedWrite, write_between
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.server_info import ServerInfo
@@ -62,6 +62,14 @@ def serving(run_id: str, *, has_keys: bool = False, role: str = "master", at: fl
 def test_only_a_proven_loss_counts(role: str, previous_id: str, first_new_byte: int, missing: int) -> None:
     successor = ServerInfo({"role": role, "master_replid2": previous_id, "second_repl_offset": str(first_new_byte)})
     assert ObservedWrite("old", 100, 150).missing_bytes(successor) == missing
+
+
+def test_write_to_a_second_primary_is_lost_if_the_first_one_stays() -> None:
+    fields = {"role": "master", "master_replid": "fork", "master_replid2": "old"}
+    polls = ({"master_repl_offset": offset, "rdb_changes_since_last_save": offset} for offset in ("100", "150"))
+    write = write_between(*(ServerInfo(fields | poll) for poll in polls))
+    assert write is not None
+    assert write.missing_bytes(ServerInfo({"role": "master", "master_replid": "old"})) == 50
 
 
 def test_report_returns_during_an_outage_and_arrives_after_it(

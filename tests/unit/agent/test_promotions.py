@@ -87,6 +87,21 @@ def test_each_change_of_the_primary_is_recorded_once(local, fake, polls, expecte
     assert recorded == [(kind, Promotion(0, old, "t-s0-0")) for kind, old in expected]
 
 
+@pytest.mark.parametrize(
+    ("polls", "count"),
+    [
+        pytest.param([replica("down", master_replid="new"), replica(), replica()], 1, id="undone"),
+        pytest.param([replica("down", master_replid="new")], 0, id="it still has its data"),
+        pytest.param([replica(master_replid="third", master_replid2="new")], 0, id="switchover"),
+        pytest.param([replica("down", master_replid="new"), primary("third", "new")], 0, id="promoted again"),
+    ],
+)
+def test_return_to_the_former_primarys_data_is_a_demotion(local, fake, polls, count):
+    run(local, replica(), primary(), *polls)
+    demotions = [entry.message for entry in entries(fake) if entry.kind == "Demotion"]
+    assert ["t-s0-0" in message and "t-s0-1" in message for message in demotions] == [True] * count
+
+
 def test_switchover_names_the_operation_that_holds_the_lease(local, fake):
     with hold(local.api(), "n", "t", owner="owner", purpose="`pulumi up` of prod"):
         run(local, replica(), primary())
@@ -112,7 +127,8 @@ def test_failovers_during_an_outage_of_the_api_server_arrive_after_it(local, fak
         return 503
 
     fake.fault = reject
-    run(local, *[replica(), replica("down"), primary()] * 3)
+    for old in ("first", "second", "third"):
+        run(local, replica(master_replid=old), replica("down", master_replid=old), primary(left=old))
     assert rejected.wait(30)
     assert not fake.objects[STATUS].get("data")
     fake.fault = lambda _method, _path: None

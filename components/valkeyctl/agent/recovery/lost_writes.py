@@ -23,14 +23,24 @@ _QUERY_RETRY_S = 1.0
 
 @dataclass(frozen=True)
 class ObservedWrite:
-    """A part of the stream `replication_id`, between the offsets of two polls, that contains a client's write."""
+    """A part of the stream `replication_id`, between the offsets of two polls, that contains a client's write.
+
+    `parent_id` is the stream that the server left when it was promoted.
+    """
 
     replication_id: str
     start: int
     end: int
+    parent_id: str | None = None
+
+    def is_on_abandoned_branch(self, successor: ServerInfo) -> bool:
+        """Return whether `successor` has remained the primary throughout, as after a `REPLICAOF NO ONE` here."""
+        return successor.is_primary and _stream(successor) == self.parent_id
 
     def missing_bytes(self, successor: ServerInfo) -> int:
         """Return how many bytes up to `end` a later primary lacks, or 0 unless the write is certainly among them."""
+        if self.is_on_abandoned_branch(successor):
+            return self.end - self.start
         if not successor.is_primary or successor.fields.get("master_replid2") != self.replication_id:
             return 0
         last_shared = int(successor.fields["second_repl_offset"]) - 1
@@ -41,7 +51,7 @@ def write_between(before: ServerInfo, after: ServerInfo) -> ObservedWrite | None
     """Return the write that two polls of one primary prove, or None. A save in between can hide it. Pure."""
     is_same_primary = before.is_primary and after.is_primary and _stream(before) == _stream(after)
     if is_same_primary and _changes(after) > _changes(before) and after.offset > before.offset:
-        return ObservedWrite(_stream(after), before.offset, after.offset)
+        return ObservedWrite(_stream(after), before.offset, after.offset, after.fields.get("master_replid2"))
     return None
 
 
@@ -85,7 +95,8 @@ class LostWriteDetector:
         else:
             self._local.monitor.wait(state.number - 1, POLL_WAIT_S)  # The connection follows the published state.
             successor = self._query_upstream()
-            event = "a failover promoted a replica"
+            was_second = successor is not None and write.is_on_abandoned_branch(successor)
+            event = "it was demoted in favor of a primary" if was_second else "a failover promoted a replica"
         if successor is not None and (missing := write.missing_bytes(successor)):
             report_lost_writes(self._local, f"{event} that lacked at least {missing:,} bytes of its replication stream")
 

@@ -1,7 +1,7 @@
 """The entries of the history for each failover and switchover, which the agent of the promoted server writes.
 
 The cluster bus, the Sentinels, the HA loop, `pulumi up` and a user can all promote a replica. Only the promoted server
-sees every case, and sees each one once.
+sees every case, and sees each one once. It also sees when its promotion is undone.
 """
 
 import threading
@@ -24,10 +24,7 @@ from valkeyctl.kube.records.history import EntryKind, HistoryEntry, Promotion
 
 API_TIMEOUT_S = 2.0
 _PLANNED = "planned"
-_SECOND_PRIMARY = (
-    "promoted while the primary accepted writes, as by REPLICAOF NO ONE; this may have been undone, "
-    "see `valkeyctl status`"
-)
+_SECOND_PRIMARY = "promoted while the primary accepted writes, as by REPLICAOF NO ONE"
 _NO_STREAM = "0" * 40
 
 
@@ -66,6 +63,7 @@ class PromotionRecorder:
         self._counter = PromotionCounter(silence_s, group)
         self._previous = ServerInfo({})
         self._upstream: Member | None = None
+        self._left_stream = ""  # The replication ID of the primary that the local server has last replaced.
 
     def on_poll(self, state: ServerState) -> None:
         """Process a poll of the local server. Sends no request to the API server."""
@@ -79,13 +77,32 @@ class PromotionRecorder:
         if state.is_replica:
             # An election may point the replica elsewhere first, so only a working link replaces the known primary.
             self._upstream = self._upstream_in(state) if state.link_up or old_primary is None else old_primary
+            self._check_demotion(state)
             return
         self._upstream = None
         # `CLUSTER RESET` also makes a replica a primary, but of no cluster.
         if not is_same_process or state.not_ready_reason:
             return
         if promotion := classify(before, state, counted, had_upstream=old_primary is not None):
+            self._left_stream = state.fields.get("master_replid2", "")
             self._record(*promotion, old_primary)
+
+    def _check_demotion(self, replica: ServerState) -> None:
+        """Record a return to the stream that the promotion had left. That takes a full sync, which discards all since.
+
+        After a failover or switchover, the server instead gets a new stream, which continues its own.
+        """
+        if not self._left_stream or not replica.linked:
+            return
+        if replica.fields.get("master_replid") == self._left_stream:
+            env = self._env
+            primary = "the former primary" if self._upstream is None else pod_name(env.instance, self._upstream)
+            message = (
+                f"shard {env.member.shard}: {pod_name(env.instance, env.member)} replicates {primary} again; "
+                "any writes that it accepted as a second primary are lost"
+            )
+            history.record(self._local, EntryKind.DEMOTION, message)
+        self._left_stream = ""
 
     def _upstream_in(self, state: ServerState) -> Member | None:
         if self._group is None:

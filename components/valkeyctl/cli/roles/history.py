@@ -11,7 +11,12 @@ from valkeyctl.cli.members import MemberOverview
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.records.history import EntryKind, HistoryEntry
 
-_STYLES = {EntryKind.FAILOVER: "yellow", EntryKind.PRIMARY_BLOCKED: "yellow", EntryKind.WRITES_LOST: "red"}
+_STYLES = {
+    EntryKind.FAILOVER: "yellow",
+    EntryKind.DEMOTION: "yellow",
+    EntryKind.PRIMARY_BLOCKED: "yellow",
+    EntryKind.WRITES_LOST: "red",
+}
 
 
 @dataclass(frozen=True)

@@ -36,6 +36,7 @@ class EntryKind(StrEnum):
     FAILOVER = "Failover"
     SWITCHOVER = "Switchover"
     SWITCHOVER_REQUESTED = "SwitchoverRequested"
+    DEMOTION = "Demotion"
     PRIMARY_BLOCKED = "PrimaryBlocked"
     WRITES_LOST = "WritesLost"
     REPLACEMENT = "Replacement"
@@ -44,7 +45,7 @@ class EntryKind(StrEnum):
     OVERRIDE = "Override"
 
 
-_WARNINGS = (EntryKind.FAILOVER, EntryKind.PRIMARY_BLOCKED, EntryKind.WRITES_LOST)
+_WARNINGS = (EntryKind.FAILOVER, EntryKind.DEMOTION, EntryKind.PRIMARY_BLOCKED, EntryKind.WRITES_LOST)
 
 
 @dataclass(frozen=True)
