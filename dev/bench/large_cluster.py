@@ -93,7 +93,7 @@ def measure_planning(shards: int) -> dict[str, float]:
     for name, share in REBALANCES.items():
         measured = skewed(int(shards * share), Random(0))  # noqa: S311 - test data
         started = time.process_time()
-        propose(measured, "sessions", "cpu", shards)
+        propose(measured, "valkey", "sessions", "cpu", shards)
         values[f"valkeyctl rebalance, {name}"] = time.process_time() - started
     return values
 

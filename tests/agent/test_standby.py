@@ -141,7 +141,9 @@ def test_switchover_loses_no_write_and_the_fence_survives_restarts() -> None:
         east.write("first")
         assert west.follow(east) == ""
         assert west.has("first")
-        assert select_pod(west.overview(), shard=0, pod=None) == "ds-s0-0"
+        assert (
+            select_pod(find_instances(west.pods.api, NAMESPACE, INSTANCE)[0], "direct", shard=0, pod=None) == "ds-s0-0"
+        )
 
         with Writer(east, west) as writer:
             eventually(lambda: writer.keys, east.pods)

@@ -71,6 +71,10 @@ class FoundInstance:
         credentials = read_credentials(api, self.namespace, reference, "status ConfigMap", instance=self.instance)
         return dialer_for(transport, api, self.namespace, credentials)
 
+    def command(self, name: str, *arguments: str) -> str:
+        """Return a `valkeyctl` command line for the instance, to suggest in a message."""
+        return " ".join(("valkeyctl", name, self.instance, "-n", self.namespace, *arguments))
+
     def belongs_to(self, stack: str) -> bool:
         """Return whether the instance belongs to `stack`, given as `[[<organization>/]<project>/]<stack>`."""
         return f"/{self.stack}".endswith(f"/{stack}")

@@ -1,24 +1,28 @@
 """The `connect`, `logs`, `doctor` and `report` commands, without a Kubernetes cluster."""
 
+import re
 from collections.abc import Iterator, Mapping
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import PODS, pod
 from valkey_components.manifests.rbac import replication_rules, rules
 from valkeyctl.cli import doctor, logs
-from valkeyctl.cli.collect import Overview
-from valkeyctl.cli.connect import select_pod
+from valkeyctl.cli.connect import Replies, primary_among, select_pod
 from valkeyctl.cli.doctor import Level, diagnose
 from valkeyctl.cli.logs import Container, InstanceLogs, LogLine, print_log
-from valkeyctl.cli.members import MemberOverview
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.report import REDACTED, redact, sanitized, secret_names
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError
 from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import (
     ShardAges,
 )
@@ -27,29 +31,43 @@ A, B = Container("a", "server"), Container("b", "agent")
 RUNNING: Object = {"state": {"running": {}}}
 
 
-def instance(*roles: tuple[int, str]) -> Overview:
-    members = [MemberOverview(f"pod{number}", role, shard=shard) for number, (shard, role) in enumerate(roles)]
-    return Overview("valkey", "sessions", "Degraded", members=members)
+def instance(api: Api, **desired: Any) -> FoundInstance:
+    return FoundInstance(api, "valkey", "sessions", None, DesiredState(replicas=1, **desired), "replica", "", "")
 
 
-def test_connect_selects_the_current_primary_of_the_shard() -> None:
-    overview = instance((0, "replica"), (0, "primary"), (1, "primary"))
-    assert [select_pod(overview, shard=shard, pod=None) for shard in (0, 1)] == ["pod1", "pod2"]
-    assert select_pod(overview, shard=0, pod="pod0") == "pod0"
+def replies(*roles: str) -> Replies:
+    return {f"pod{number}": ServerInfo({"role": role, "loading": "0"}) for number, role in enumerate(roles)}
+
+
+def test_connect_selects_the_current_primary_or_the_named_member(api: Api, fake: FakeApi) -> None:
+    assert primary_among(instance(api), 0, replies("slave", "master")) == "pod1"
+    fake.put(f"{PODS}/sessions-s0-1", pod(0, 1))
+    assert select_pod(instance(api), "direct", shard=0, pod="sessions-s0-1") == "sessions-s0-1"
+    with pytest.raises(ValkeyctlError, match="not a member"):
+        select_pod(instance(api), "direct", shard=0, pod="other")
+    with pytest.raises(ValkeyctlError, match="paused"):
+        select_pod(instance(api, paused=True), "direct", shard=0, pod=None)
 
 
 @pytest.mark.parametrize(
-    ("role", "shard", "pod", "expected"),
+    ("shard", "found", "expected"),
     [
-        ("unreachable", 0, None, "no reachable primary"),
-        ("primary", 0, None, "2 reachable primaries"),
-        ("primary", 1, None, "no shard 1"),
-        ("primary", 0, "other", "not a member"),
+        (0, {**replies("slave"), "pod1": ValkeyctlError("timed out")}, "(?s)no reachable primary.*timed out"),
+        (0, replies("master", "master"), "2 reachable primaries"),
+        (1, {}, "no shard 1"),
     ],
 )
-def test_connect_does_not_guess_a_member(role: str, shard: int, pod: str | None, expected: str) -> None:
+def test_connect_does_not_guess_a_member(api: Api, shard: int, found: Replies, expected: str) -> None:
     with pytest.raises(ValkeyctlError, match=expected):
-        select_pod(instance((0, role), (0, role)), shard=shard, pod=pod)
+        primary_among(instance(api, shards=1), shard, found)
+
+
+def test_suggested_commands_name_the_namespace_of_their_instance() -> None:
+    """The Role for on-call cannot search all namespaces, and two of them may have an instance of the same name."""
+    sources = "".join(path.read_text() for path in Path(doctor.__file__).parent.rglob("*.py"))
+    commands = re.findall(r"valkeyctl [a-z -]+ \{[\w.]*instance\}[^`\n]*", sources)
+    assert commands
+    assert [command for command in commands if " -n " not in command] == []
 
 
 def test_logs_are_merged_by_time_and_survive_an_unreadable_one(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,7 +25,7 @@ MB = 10**6
 
 def planned(measured: Measurement, by: str, shards: int) -> Layout:
     """Return the proposed layout, after the validation that the spec applies to it."""
-    slots = propose(measured, "sessions", by, shards).slots
+    slots = propose(measured, "valkey", "sessions", by, shards).slots
     if slots is None:
         return measured.layout
     return parse_layout(ClusterSettings.model_validate(IN_MEMORY | {"shards": shards, "slots": slots}).slots or {})
@@ -41,7 +41,9 @@ def check_plan(measured: Measurement, by: str, shards: int) -> None:
     assert sum(len(slots.ranges) for slots in after) <= 8 * max(shards, len(measured.layout))
     excess = sum(max(0, own - mean * (shard < shards)) for shard, own in enumerate(totals(measured.layout, load)))
     # By CPU time, a plan must not move more than if it had picked slots blindly.
-    assert propose(measured, "sessions", by, shards).moved_bytes <= (1.1 * excess / sum(load) + 0.01) * sum(sizes)
+    assert propose(measured, "valkey", "sessions", by, shards).moved_bytes <= (1.1 * excess / sum(load) + 0.01) * sum(
+        sizes
+    )
     assert planned(cluster(after, sizes, measured.cores), by, shards) == after
 
 
@@ -74,14 +76,14 @@ def with_cpu(hot: Mapping[int, float], *, full: float = 0.1, policy: str = "noev
 def test_only_the_heavy_slots_move(hot: Mapping[int, float], peak: float, moved_slots: int) -> None:
     measured = with_cpu(hot)
     assert max(totals(planned(measured, "cpu", 3), measured.cores)) == peak
-    assert propose(measured, "sessions", "cpu", 3).moved_slots == moved_slots
+    assert propose(measured, "valkey", "sessions", "cpu", 3).moved_slots == moved_slots
 
 
 def test_single_hot_slot_is_named() -> None:
     measured = with_cpu({6000: 0.9, 10: 0.05, 7000: 0.05})
-    proposal = propose(measured, "sessions", "cpu", 3)
+    proposal = propose(measured, "valkey", "sessions", "cpu", 3)
     assert proposal.slots is None
-    assert "connect sessions --shard 1 -- cluster getkeysinslot 6000" in proposal.notes[0]
+    assert "connect sessions -n valkey --shard 1 -- cluster getkeysinslot 6000" in proposal.notes[0]
     assert all(planned(measured, "cpu", 5))
 
 
@@ -91,8 +93,8 @@ def test_slot_with_a_huge_key_stays_unless_it_migrates_atomically() -> None:
     measured = replace(measured, sizes={**measured.sizes, 10: huge, 30: huge})
     assert 10 in (kept := planned(measured, "cpu", 3)[0])
     assert (20 in kept, 30 in kept) == (False, True)
-    assert "10 (about 100 MB)" in propose(measured, "sessions", "cpu", 3).notes[0]
-    atomic = propose(replace(measured, is_atomic=True), "sessions", "cpu", 3)
+    assert "10 (about 100 MB)" in propose(measured, "valkey", "sessions", "cpu", 3).notes[0]
+    atomic = propose(replace(measured, is_atomic=True), "valkey", "sessions", "cpu", 3)
     assert max(atomic.after) < 0.34
     assert "may refuse" in atomic.notes[0]
 
@@ -103,26 +105,31 @@ def test_plan_respects_memory_unless_the_policy_evicts() -> None:
     used = totals(planned(measured, "cpu", 3), [size.total for size in measured.sizes.values()])
     assert used[1:] == pytest.approx([FULL * MAXMEMORY] * 2, rel=0.01)
     assert max(used) <= FULL * MAXMEMORY
-    assert "90% of `maxmemory`" in propose(measured, "sessions", "cpu", 3).notes[0]
-    cache = propose(with_cpu(busy, full=1, policy="allkeys-lru"), "sessions", "cpu", 3)
+    assert "90% of `maxmemory`" in propose(measured, "valkey", "sessions", "cpu", 3).notes[0]
+    cache = propose(with_cpu(busy, full=1, policy="allkeys-lru"), "valkey", "sessions", "cpu", 3)
     assert max(cache.after) < 0.36
     assert "will evict" in cache.notes[0]
-    assert propose(with_cpu(busy, full=1, policy="allkeys-lru"), "sessions", "keys", 1).slots == {"0": "0-16383"}
+    assert propose(with_cpu(busy, full=1, policy="allkeys-lru"), "valkey", "sessions", "keys", 1).slots == {
+        "0": "0-16383"
+    }
     with pytest.raises(ValkeyctlError, match="does not fit into 3 shards"):
-        propose(cluster(4, [3 * MAXMEMORY / SLOTS] * SLOTS, [0] * SLOTS), "sessions", "keys", 3)
+        propose(cluster(4, [3 * MAXMEMORY / SLOTS] * SLOTS, [0] * SLOTS), "valkey", "sessions", "keys", 3)
 
 
 def test_load_that_the_sample_missed_is_reported() -> None:
     measured = with_cpu({})
     memory = [replace(measured.memory[0], data=800 * MB, used=800 * MB), *measured.memory[1:]]
-    assert "--shard 0 -- --memkeys" in propose(replace(measured, memory=memory), "sessions", "memory", 3).notes[-1]
+    assert (
+        "--shard 0 -- --memkeys"
+        in propose(replace(measured, memory=memory), "valkey", "sessions", "memory", 3).notes[-1]
+    )
 
 
 def test_empty_cluster_is_spread_by_slots(capsys: pytest.CaptureFixture[str]) -> None:
     empty = cluster(3, [0] * SLOTS, [0] * SLOTS)
-    print_proposal(propose(empty, "sessions", "memory", 3), "sessions")
+    print_proposal(propose(empty, "valkey", "sessions", "memory", 3), "sessions")
     assert capsys.readouterr().out == "There is too little data to compare the shards.\nNo change is proposed.\n"
-    print_proposal(propose(empty, "sessions", "memory", 1), "sessions")
+    print_proposal(propose(empty, "valkey", "sessions", "memory", 1), "sessions")
     assert re.search("(?s)`allowFewShards: true`.*own 16,384 to 16,384 slots", capsys.readouterr().out)
     assert [len(slots) for slots in planned(empty, "memory", 4)] == pytest.approx([4096] * 4, abs=5)
 

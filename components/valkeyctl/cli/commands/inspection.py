@@ -23,7 +23,7 @@ from valkeyctl.cli.options import (
     validate_name,
     validate_stack,
 )
-lazy from valkeyctl.cli.collect import Overview, overview, overviews
+lazy from valkeyctl.cli.collect import Overview, overviews
 lazy from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
 lazy from valkeyctl.cli.doctor import Level, diagnose, print_findings
 lazy from valkeyctl.cli.load.display import print_load
@@ -184,15 +184,15 @@ def rebalance(
             raise ValkeyctlError(
                 f"only a cluster has slots, and the architecture is {found.architecture}",
                 where=instance,
-                remedy=f"Run `valkeyctl top {instance}` to see its load.",
+                remedy=f"Run `{found.command('top')}` to see its load.",
             )
         if set_config:
             configured_slots(found.stack, instance)  # A wrong folder should fail before the sample.
         with connections(found, transport) as pool:
             if sys.stderr.isatty():
                 typer.echo(f"Sampling {instance}{f' for {duration} s' if by == 'cpu' else ''}...", err=True)
-            measured = measure(pool, found.discovery(), instance, found.desired.shards, duration if by == "cpu" else 0)
-        proposal = propose(measured, instance, by, shards or found.desired.shards)
+            measured = measure(pool, found, duration if by == "cpu" else 0)
+        proposal = propose(measured, found.namespace, instance, by, shards or found.desired.shards)
         if json_output:
             print_json(camel_case(asdict(proposal)))
         else:
@@ -231,7 +231,7 @@ def connect_to_member(
     with exit_on_error():
         found = find_one(instance, namespace, kubeconfig, context)
         program = kubectl(found.namespace, kubeconfig, context)
-        target = select_pod(overview(found, transport), shard=shard, pod=pod)
+        target = select_pod(found, transport, shard=shard, pod=pod)
     if port_forward:
         typer.echo(f"Forwarding to Pod {target}. The port does not follow a failover.", err=True)
         arguments = port_forward_arguments(target, local_port, found.desired.port)
@@ -273,7 +273,7 @@ def logs(
             raise ValkeyctlError(
                 f"no container{named} has started",
                 where=instance,
-                remedy=f"Run `valkeyctl status {instance}` to see the state of the Pods.",
+                remedy=f"Run `{found.command('status')}` to see the state of the Pods.",
             )
         print_log(source.follow(query) if follow else source.merged(query))
 

@@ -10,11 +10,12 @@ from rich.text import Text
 
 from valkeyctl.cli.load.balance import MIN_GAIN, TOLERANCE, Usage, balance, totals
 from valkeyctl.cli.load.sample import SLOT_STATS_SETTING, Sample, SlotSize, measure_sizes, take_sample
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS, Layout, SlotSet, coverage_problem, moved, union
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import Memory, server_version, supports_atomic_migration
-from valkeyctl.dataplane.model import MIN_SHARDS, Endpoint, Member, join_names, pluralize
+from valkeyctl.dataplane.model import MIN_SHARDS, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 FULL = 0.9
@@ -76,15 +77,15 @@ class Proposal:
     notes: Sequence[str]
 
 
-def measure(
-    pool: ConnectionPool, endpoints: Mapping[Member, Endpoint], instance: str, shards: int, cpu_s: float
-) -> Measurement:
-    """Sample the primaries of a cluster of at least `shards` shards, and their CPU time for `cpu_s` seconds if not 0.
+def measure(pool: ConnectionPool, found: FoundInstance, cpu_s: float) -> Measurement:
+    """Sample the primaries of a cluster, and their CPU time for `cpu_s` seconds if not 0.
 
     Read-only. Raises ValkeyctlError if a slot has no reachable primary or changes it, or if CPU time is not tracked.
     """
+    instance = found.instance
+    endpoints = found.discovery()
     first = last = take_sample(pool, endpoints)
-    layout = _layout(first, instance, shards)
+    layout = _layout(first, found, found.desired.shards)
     primaries = {member: endpoints[member] for member, server in first.servers.items() if server.keys}
     if cpu_s:
         if not all(first.servers[member].cpu_s for member in primaries):
@@ -96,7 +97,7 @@ def measure(
         pool.close()  # Idle connections may time out. The next request reconnects.
         time.sleep(cpu_s)
         last = take_sample(pool, primaries)
-        if _layout(last, instance, len(layout)) != layout:
+        if _layout(last, found, len(layout)) != layout:
             raise ValkeyctlError("slots migrated during the sample", where=instance, remedy="Wait for `pulumi up`.")
     servers = {member: last.servers[member] for member in primaries}
     keys = [0] * SLOTS
@@ -118,7 +119,7 @@ def measure(
     return Measurement(layout, memory, keys, cores, sizes, is_atomic)
 
 
-def _layout(sample: Sample, instance: str, shards: int) -> Layout:
+def _layout(sample: Sample, found: FoundInstance, shards: int) -> Layout:
     owned = [(member.shard, SlotSet.of(server.keys)) for member, server in sample.servers.items() if server.keys]
     count = max([shards, *(shard + 1 for shard, _ in owned)])
     layout = tuple(union(slots for owner, slots in owned if owner == shard) for shard in range(count))
@@ -126,9 +127,9 @@ def _layout(sample: Sample, instance: str, shards: int) -> Layout:
         failed = [f"{member}: {error.problem}" for member, error in sample.errors.items()]
         raise ValkeyctlError(
             "not every slot has one reachable primary",
-            where=instance,
+            where=found.instance,
             cause=join_names(failed, 3) if failed else problem,
-            remedy=f"Run `valkeyctl status {instance}`, and try again when the instance is Ready.",
+            remedy=f"Run `{found.command('status')}`, and try again when the instance is Ready.",
         )
     return layout
 
@@ -139,7 +140,7 @@ def _empty(others: Sequence[Memory]) -> Memory:
     return Memory(min(memory.limit for memory in others), others[0].policy, used=overhead)
 
 
-def propose(measured: Measurement, instance: str, by: str, shards: int) -> Proposal:
+def propose(measured: Measurement, namespace: str, instance: str, by: str, shards: int) -> Proposal:
     """Plan a layout for `shards` shards that evens out `by`. Pure. Raises ValkeyctlError if the data does not fit."""
     before = measured.layout
     new_shards = [_empty(measured.memory)] * (shards - len(before))
@@ -166,8 +167,9 @@ def propose(measured: Measurement, instance: str, by: str, shards: int) -> Propo
             cause=f"it takes {format_bytes(sum(sizes))}, and a plan fills at most {FULL:.0%} of each `maxmemory`",
             remedy="Keep more shards, or first raise `resources.limits.memory` with `pulumi up`.",
         )
-    notes = [_TOO_LOW[by]] if is_idle else list(_limits(usage, after, pinned, instance, by))
-    notes += _memory_notes(measured, memory, sizes, after, instance)
+    connect = f"valkeyctl connect {instance} -n {namespace}"
+    notes = [_TOO_LOW[by]] if is_idle else list(_limits(usage, after, pinned, connect, by))
+    notes += _memory_notes(measured, memory, sizes, after, connect)
     slots = moved(before, after)
     if risky := [f"{slot} ({format_bytes(size)})" for slot, size in large.items() if slot in slots]:
         notes.append(f"`pulumi up` may refuse to migrate a large key in these slots: {join_names(risky, 3)}.")
@@ -209,7 +211,7 @@ def _room(memory: Memory) -> float:
     return FULL * memory.limit - memory.used if is_bounded else math.inf
 
 
-def _limits(usage: Usage, after: Layout, large: Mapping[int, int], instance: str, by: str) -> Iterator[str]:
+def _limits(usage: Usage, after: Layout, large: Mapping[int, int], connect: str, by: str) -> Iterator[str]:
     """Yield why the busiest shard stays above the mean, if it does."""
     loads = totals(after, usage.load)
     mean = sum(usage.load) / len(after)
@@ -219,12 +221,12 @@ def _limits(usage: Usage, after: Layout, large: Mapping[int, int], instance: str
     slot = max(busiest, key=usage.load.__getitem__)
     if usage.load[slot] > mean:
         shard = next(shard for shard, slots in enumerate(usage.layout) if slot in slots)
-        connect = f"valkeyctl connect {instance} --shard {shard} --"
+        on_shard = f"{connect} --shard {shard} --"
         yield (
             f"Slot {slot} alone has {usage.load[slot] / sum(usage.load):.0%} of the {_NAMES[by]}. Neither moving "
             "it nor more shards can help: spread its keys over more hash tags, or split the largest. "
-            f"`{connect} cluster getkeysinslot {slot} 20` lists its keys"
-            + (f", and `{connect} --memkeys` finds the largest." if by == "memory" else ".")
+            f"`{on_shard} cluster getkeysinslot {slot} 20` lists its keys"
+            + (f", and `{on_shard} --memkeys` finds the largest." if by == "memory" else ".")
         )
     elif staying := [f"{slot} ({format_bytes(size)})" for slot, size in large.items() if slot in busiest]:
         yield f"These slots stay, because a key may be too large to migrate: {join_names(staying, 3)}."
@@ -236,14 +238,14 @@ def _limits(usage: Usage, after: Layout, large: Mapping[int, int], instance: str
 
 
 def _memory_notes(
-    measured: Measurement, memory: Sequence[Memory], sizes: Sequence[float], after: Layout, instance: str
+    measured: Measurement, memory: Sequence[Memory], sizes: Sequence[float], after: Layout, connect: str
 ) -> Iterator[str]:
     sampled = totals(measured.layout, [measured.sizes[s].total if s in measured.sizes else 0 for s in range(SLOTS)])
     for shard, (found, one) in enumerate(zip(sampled, measured.memory, strict=True)):
         if one.data - found > max(one.data / 2, _UNEXPLAINED_BYTES):
             yield (
                 f"The sample explains only {found / one.data:.0%} of the data of shard {shard}, so its estimates are "
-                f"unreliable. `valkeyctl connect {instance} --shard {shard} -- --memkeys` finds its largest keys."
+                f"unreliable. `{connect} --shard {shard} -- --memkeys` finds its largest keys."
             )
     growth = ((one, size - one.data) for one, size in zip(memory, totals(after, sizes), strict=False))
     evicted = sum(min(more, max(0, one.used + more - one.limit)) for one, more in growth if one.limit and more > 1)

@@ -133,7 +133,7 @@ class Top:
         for advice, pods in pods_by_advice.items():
             yield f"The main thread of {join_names(pods, 3)} is saturated. {advice}"
         if saturated and self.found.architecture == CLUSTER:
-            yield f"If other shards are idle, run `valkeyctl rebalance {self.found.instance} --by cpu`."
+            yield f"If other shards are idle, run `{self.found.command('rebalance', '--by cpu')}`."
         data = [server.memory.data for server in now.servers.values() if server.keys]
         if data and max(data) > max(_SKEWED_BYTES, _SKEWED * (mean := sum(data) / len(data))):
             yield f"One shard has {max(data) / mean:.1f} times the mean data. `valkeyctl rebalance` can even that out."

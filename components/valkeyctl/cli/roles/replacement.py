@@ -57,7 +57,7 @@ def _require_replaceable(session: Session, pod: PodState) -> None:
     found = session.snapshot
     what = f"cannot replace {pod.pod}"
     if not pod.exists or not pod.workload:
-        remedy = f"Run `valkeyctl status {found.instance}` to see why."
+        remedy = f"Run `{found.command('status')}` to see why."
         raise ChangeRefusedError(what, cause="the Pod or its workload does not exist", remedy=remedy)
     if pod.reason == NODE_LOST:
         raise ChangeRefusedError(
@@ -70,7 +70,7 @@ def _require_replaceable(session: Session, pod: PodState) -> None:
         raise ChangeRefusedError(
             what,
             cause="the agents' repairs are off, so the new node would not join the cluster",
-            remedy="End the hold with `valkeyctl override end`, or set `agent.heal: true`.",
+            remedy=f"End the hold with `{found.command('override end', 'hold')}`, or set `agent.heal: true`.",
         )
 
 
@@ -88,7 +88,7 @@ def _require_safe(session: Session, member: Member, *, timeout_s: float) -> Obse
         f"cannot replace {member}",
         where=found.instance,
         cause=obstacle,
-        remedy=f"Run `valkeyctl status {found.instance}`, and try again once the other members are healthy.",
+        remedy=f"Run `{found.command('status')}`, and try again once the other members are healthy.",
     )
 
 
@@ -154,7 +154,7 @@ def _await_successor(session: Session, old: PodState, claim: Claim | None, timeo
         f"the new Pod of {member} did not get the data within {timeout_s} s",
         where=session.found.instance,
         cause="; ".join(describe_pod_problems([pod])),
-        remedy=f"The replacement continues. Follow it with `valkeyctl status {session.found.instance} --watch`.",
+        remedy=f"The replacement continues. Follow it with `{session.found.command('status', '--watch')}`.",
     )
 
 

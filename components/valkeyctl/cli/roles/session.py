@@ -132,7 +132,7 @@ class Session:
         failures = [one.detail for one in view.missing.values() if isinstance(one, Unreachable)]
         if failures and not view.nodes:
             instance = self.found.instance
-            remedy = f"Run `valkeyctl status {instance}`."
+            remedy = f"Run `{self.found.command('status')}`."
             raise UnreachableError("no server responds", where=instance, cause=failures[0], remedy=remedy)
 
     def planner(self, instance: ObservedInstance) -> TargetPlanner:

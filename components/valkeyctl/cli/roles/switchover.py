@@ -7,6 +7,7 @@ from datetime import timedelta
 import typer
 
 from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.roles.session import Session
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, PooledServer
 from valkeyctl.dataplane.connection.wire import open_tcp
@@ -127,15 +128,15 @@ def require_no_obstacle(session: Session, plan: SwitchoverPlan) -> None:
             f"cannot switch over in shard {shards}" if session.is_cluster else "cannot switch over",
             where=session.found.instance,
             cause="\n".join(plan.obstacles.values()),
-            remedy=_remedy(session.found.instance, plan),
+            remedy=_remedy(session.found, plan),
         )
 
 
-def _remedy(instance: str, plan: SwitchoverPlan) -> str:
+def _remedy(found: FoundInstance, plan: SwitchoverPlan) -> str:
     if not plan.avoided_nodes:
-        return f"Run `valkeyctl status {instance}`, and try again once a replica can take over."
+        return f"Run `{found.command('status')}`, and try again once a replica can take over."
     node = min(plan.avoided_nodes)
-    return f"If node {node} is healthy, uncordon it, or run `valkeyctl override end {instance} node/{node}`."
+    return f"If node {node} is healthy, uncordon it, or run `{found.command('override end', f'node/{node}')}`."
 
 
 def _describe(
@@ -218,7 +219,7 @@ def run_move(session: Session, move: Move, lease: Lease, reason: str) -> None:
         raise BlockedError(
             f"{move.primary} gave up the primary role, but {move.target} does not report it",
             where=found.instance,
-            remedy=f"Run `valkeyctl status {found.instance}` and `valkeyctl history {found.instance}`.",
+            remedy=f"Run `{found.command('status')}` and `{found.command('history')}`.",
         )
     # Without automatic failover, the status decides if both members claim the role later. If this write fails,
     # the next reconcile makes it.
@@ -244,7 +245,7 @@ def _await_eligible(session: Session, move: Move) -> Endpoint:
     raise ChangeRefusedError(
         f"{move.primary} is no longer the primary",
         where=session.found.instance,
-        remedy=f"See `valkeyctl history {session.found.instance}`, and run the command again if necessary.",
+        remedy=f"See `{session.found.command('history')}`, and run the command again if necessary.",
     )
 
 
@@ -252,7 +253,7 @@ def _request(session: Session, move: Move, primary: Endpoint) -> None:
     """Let the agent of `primary` switch over. Raises ValkeyctlError."""
     found = session.found
     what = f"the switchover from {move.primary} to {move.target}"
-    see_log = f"See `kubectl -n {found.namespace} logs {primary.pod} -c agent` and `valkeyctl status {found.instance}`."
+    see_log = f"See `kubectl -n {found.namespace} logs {primary.pod} -c agent` and `{found.command('status')}`."
     issued_at = session.background.submit(server_time, PooledServer(session.pool, primary))
     try:
         if session.transport == DIRECT:
