@@ -81,6 +81,17 @@ def test_spec_replaces_only_the_setting_that_it_changes(env):
     assert (env.pod.config_get("hz"), env.pod.config_get("timeout")) == ("20", "7")
 
 
+def test_setting_outlasts_a_conflicting_spec_that_was_checked_before_it(env):
+    env.start(CACHE)
+    put_overrides(env.fake, setting("maxmemory", 20 * MIB, 8 * MIB))
+    await_value(env, "maxmemory", 20 * MIB)
+    fill(env)
+    env.write_config_map({**CACHE, "maxmemory": "10mb", "timeout": "7"})
+    await_value(env, "timeout", 7)
+    with env.pod.admin() as client:
+        assert (env.pod.config_get("maxmemory"), client.dbsize()) == (str(20 * MIB), KEYS)
+
+
 def test_expired_policy_waits_only_while_the_server_is_full(env):
     env.start(CACHE)
     put_overrides(env.fake, setting(POLICY, "noeviction", "allkeys-lru"))

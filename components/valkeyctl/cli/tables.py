@@ -17,6 +17,7 @@ from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.records.compatibility import is_newer
+from valkeyctl.kube.records.overrides import OverrideKind
 from valkeyctl.operations.observe.limits import format_limit
 from valkeyctl.version import VERSION
 
@@ -67,7 +68,7 @@ def _show(console: Console, overview: Overview) -> None:
     if overview.backup:
         console.print(Text(overview.backup.describe()))
     for override in overview.overrides:
-        console.print(Text(override.describe(overview.instance, datetime.now(UTC)), style="yellow"))
+        console.print(Text(override.describe(overview.namespace, overview.instance, datetime.now(UTC)), style="yellow"))
     causes = Causes(overview.unreachable)
     details = [(causes.state_once(text), style) for text, style in _detail_lines(overview)]
     if overview.members:
@@ -188,7 +189,8 @@ def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
         # The Lease holder cannot resolve a blocked plan, so the user still needs to see it.
         lines += [(f"it will {line.text}", "yellow") for line in overview.todo if line.blocked]
     elif overview.todo:
-        lines.append(("`pulumi up` would:", "cyan"))
+        is_on_hold = any(override.kind is OverrideKind.HOLD for override in overview.overrides)
+        lines.append(("after the hold, a repair would:" if is_on_hold else "`pulumi up` would:", "cyan"))
         # Never truncate a blocked line: it comes last in the plan and is not shown anywhere else.
         shown = [line for number, line in enumerate(overview.todo) if number < _MAX_STEPS_SHOWN or line.blocked]
         lines += [(f"  {line.text}", "cyan") for line in shown]

@@ -10,6 +10,7 @@ from valkeyctl.operations.apply.cleanup import delete_leftovers
 from valkeyctl.operations.apply.preparation.sequence import prepare_creation, prepare_update
 from valkeyctl.operations.check import chain
 from valkeyctl.operations.check.lost import is_lost
+from valkeyctl.operations.check.overrides import warn_of_overrides
 from valkeyctl.operations.inputs.change import Change, parse_preflight, without_digest
 from valkeyctl.operations.inputs.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.operations.observe.temporary_replicas import has_leftover_copies
@@ -98,8 +99,14 @@ class PreflightProvider(Provider):
         return dynamic.DiffResult(changes=needs_update, replaces=[])
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
-        """Record whether the instance is lost (see `is_lost`), and whether its extra copies still exist."""
+        """Record whether the instance is lost (see `is_lost`), and whether its extra copies still exist.
+
+        Warns of the overrides, because they fail a drift check.
+        """
         outputs = parse_preflight(props)
+        if outputs.has_servers:
+            with suppress(ValkeyctlError):
+                warn_of_overrides(Change.of(props, props, request.engine))
         if outputs.lost is not None:
             props = {**props, "lost": is_lost(outputs)}
         with suppress(ValkeyctlError):
@@ -147,4 +154,6 @@ def _outputs(news: Props, change: Change) -> Props:
 
 
 def _change(olds: Props, news: Props, request: Request) -> Change:
-    return Change.of(olds, news, request.engine, is_in_state=request.run.resources.is_in_state(request.key))
+    resources = request.run.resources
+    change = Change.of(olds, news, request.engine, is_in_state=resources.is_in_state(request.key))
+    return replace(change, is_refreshed=resources.is_refreshed(request.key))

@@ -149,6 +149,10 @@ class KnownResources:
         """Whether the program has declared any resource in this run. A destroy declares none."""
         return bool(self._declared_as)
 
+    def is_refreshed(self, key: ResourceKey) -> bool:
+        """Return whether this run has called the resource's `read`."""
+        return key in self._read_as
+
     def is_in_refresh(self, key: ResourceKey) -> bool:
         """Return whether the resource is between its `read` and its `check`."""
         return key in self._read_as and key not in self._declared_as

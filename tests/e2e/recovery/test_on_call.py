@@ -134,7 +134,9 @@ def test_hold_keeps_manual_changes_and_refuses_an_update(stack, kube, on_call):
 
 
 def test_drift_check_fails_and_up_keeps_or_adopts_a_setting(stack, kube, on_call):
-    assert "no changes were expected" in stack.run(*DRIFT_CHECK, expect=-1).output
+    output = stack.run(*DRIFT_CHECK, expect=-1).output
+    assert "no changes were expected" in output
+    assert "override: maxmemory '30mb'" in output
     stack.merge(FAILOVER, config={**CACHE, "maxmemory": "10mb"})
     assert "conflicts with an override" in stack.run("preview", "--refresh=false", expect=-1).output
     stack.merge(FAILOVER, config={**CACHE, "maxmemory": "30mb"})

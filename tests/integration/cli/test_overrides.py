@@ -1,6 +1,7 @@
 """`hold`, `config set` and `override end` against real servers without agents, and their effect on an update."""
 
 import json
+from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
@@ -12,6 +13,7 @@ from tests.support.overrides import put_overrides, setting
 from valkeyctl.cli.main import app
 from valkeyctl.dataplane.memory_budget import MIB
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.leases.reconcile import hold
 from valkeyctl.kube.records.desired_state import read_desired_state, write_desired_state
 from valkeyctl.kube.records.history import parse_history
 from valkeyctl.kube.records.overrides import read_overrides
@@ -94,6 +96,30 @@ def test_success_is_observed_and_an_update_keeps_or_adopts_the_setting(env, run)
     assert any("adopted" in message for message in messages)
 
 
+def test_update_keeps_a_setting_that_was_made_after_its_preflight(env):
+    put_overrides(env.fake, setting("maxmemory", 50 * MIB, 40 * MIB))
+    apply_as_agents(env, "maxmemory", 50 * MIB)
+    env.update(settings={"live": {**LIVE, "maxmemory": str(45 * MIB)}})
+    assert recorded(env) == (setting("maxmemory", 50 * MIB, 45 * MIB),), "its expiry returns to the new spec"
+    assert not any("adopted" in entry.message for entry in parse_history(env.fake.objects[STATUS]["data"]))
+
+
+def test_update_does_not_call_an_expired_setting_adopted(env):
+    put_overrides(env.fake, setting("maxmemory", 50 * MIB, 40 * MIB, expired=True))
+    apply_as_agents(env, "maxmemory", 45 * MIB)
+    env.update(settings={"live": {**LIVE, "maxmemory": str(45 * MIB)}})
+    assert recorded(env) == ()
+    assert not any("adopted" in entry.message for entry in parse_history(env.fake.objects[STATUS]["data"]))
+
+
+def test_setting_is_refused_if_an_update_begins_while_the_question_is_open(env, run, monkeypatch):
+    with ExitStack() as update:
+        lease = hold(connect(env.fake.kubeconfig, None), "valkey", "sessions", owner="", purpose="`pulumi up`")
+        monkeypatch.setattr("valkeyctl.cli.overrides.setting.confirm", lambda *_, **__: update.enter_context(lease))
+        result = run("config set sessions hz 20 --for 1h")
+    assert ("is working on the instance" in result.stderr, recorded(env)) == (True, ())
+
+
 def test_maxclients_can_be_raised_while_the_servers_reject_connections(env, run):
     with env.group.client(FIRST) as first, env.group.client(SECOND) as second:
         for client in (first, second):
@@ -122,13 +148,17 @@ def test_expired_setting_is_in_force_while_a_server_has_it_and_its_end_needs_con
 
 
 def test_hold_refuses_a_repair_by_an_update_until_it_is_ended(env, run):
-    assert "These stay on" in run("hold sessions --for 1h --yes").stderr
+    held = run("hold sessions --for 1h --yes")
+    assert "These stay on" in held.stderr
+    assert "`valkeyctl override end sessions hold -n valkey`" in held.stdout
     assert not env.changes(), "an instance that needs no update does not block its stack"
     env.group.execute(SECOND, "REPLICAOF", "NO", "ONE")
     for call in (env.changes, env.update):
         with pytest.raises(Exception, match="on hold"):
             call()
     assert env.roles()[SECOND] == "master"
+    status = run("status sessions").stdout
+    assert ("after the hold" in status, "`pulumi up` would:" in status) == (True, False), status
     assert "Pass one of: hold" in run("override end sessions hz --yes").stderr
     assert run("override end sessions hold --yes").exit_code == 0
     env.update()

@@ -33,14 +33,20 @@ WAITING_REASON = "OverrideExpiryWaiting"
 """The reason of the Event about an expired setting that the server keeps."""
 
 
-def override_lines(settings: Iterable[Override], data: Mapping[str, str]) -> str:
+def override_lines(settings: Iterable[Override], data: Mapping[str, str], now: datetime) -> str:
     """Return the lines to append to the live directives in `data`, the contents of the ConfigMap. Pure.
 
     The record only selects among the directives that the spec could set too, which are those with a default.
+    An active setting outlasts a conflicting spec, from an update whose checks ran before the setting was made.
     """
     spec = read_directives(data[LIVE])
     settable = json.loads(data.get(DEFAULTS) or "{}")
-    values = {one.subject: one.value for one in settings if one.applies_to(spec) and one.subject in settable}
+    applied = (
+        one
+        for one in settings
+        if one.applies_to(spec) or (one.is_active(now) and not one.is_adopted_by(spec, settable))
+    )
+    values = {one.subject: one.value for one in applied if one.subject in settable}
     if MAXMEMORY in values and data.get(MEMORY):
         values = with_replication_buffer(values, spec, int(data[MEMORY]))
     return "".join(f"{directive(name, value)}\n" for name, value in values.items())
@@ -73,7 +79,7 @@ def initial_override_lines(environment: Environment) -> str:
     if not settings:
         return ""
     files = read_consistent(environment.config / name for name in (LIVE, DEFAULTS, MEMORY))
-    return override_lines(settings, {path.name: content.decode() for path, content in files.items()})
+    return override_lines(settings, {path.name: content.decode() for path, content in files.items()}, now)
 
 
 class OverrideSync:
@@ -113,7 +119,7 @@ class OverrideSync:
         counters.OVERRIDES_WAITING.set(len(waiting))
         if not active and not waiting:
             return dict(data)
-        return {**data, LIVE: data[LIVE] + override_lines((*active, *waiting), data)}
+        return {**data, LIVE: data[LIVE] + override_lines((*active, *waiting), data, now)}
 
     def _still_protects(self, setting: Override, data: Mapping[str, str]) -> bool:
         """Return whether the server has not yet returned to a value of the spec that may lose data."""
@@ -133,7 +139,8 @@ class OverrideSync:
         if memory is None or self._applied.lacks_data or (server.is_replica and not server.linked):
             return expired
         waiting = [one for one in expired if would_lose_data(memory, one.subject, one.spec_value or "")]
+        env = self._local.environment
         for setting in set(waiting) - self._reported:
             self._reported.add(setting)
-            self._events.warn(WAITING_REASON, setting.describe_wait(self._local.environment.instance))
+            self._events.warn(WAITING_REASON, setting.describe_wait(env.namespace, env.instance))
         return waiting

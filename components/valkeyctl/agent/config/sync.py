@@ -328,7 +328,8 @@ class ConfigSync:
                     f"{name} from {one_line(manual.get(name, ''))!r} to {value!r}" for name, value in changed.items()
                 ]
                 if not started:
-                    command = f"valkeyctl config set {self._environment.instance} NAME VALUE --for 1h"
+                    env = self._environment
+                    command = f"valkeyctl config set {env.instance} NAME VALUE --for 1h -n {env.namespace}"
                     self._report_drift(restored, f". To change a setting on all members, run `{command}`")
                 elif restored:
                     self._log.info(SOURCE, f"applied after a start or resize: {', '.join(restored)}")

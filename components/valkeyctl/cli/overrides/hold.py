@@ -29,10 +29,12 @@ def start_hold(found: FoundInstance, duration: timedelta, reason: str, *, yes: b
     record_start(found, hold)
     # An agent reads the record again after it has acquired the Lease, so only the current holder can still act.
     if not Poll("the current repair to stop", _REPAIR_TIMEOUT_S, _POLL_S).until(lambda: not running_repair(found)):
-        typer.echo("warning: an agent has not stopped its repair yet. `valkeyctl status` shows when it has.", err=True)
+        status = found.command("status")
+        typer.echo(f"warning: an agent has not stopped its repair yet. `{status}` shows when it has.", err=True)
     if holder := running_update(found):
         typer.echo(f"warning: {holder} has already begun, and continues.", err=True)
-    typer.echo(f"On hold until {hold.expires}. To end it sooner, run `{hold.end_command(found.instance)}`.")
+    end_command = hold.end_command(found.namespace, found.instance)
+    typer.echo(f"On hold until {hold.expires}. To end it sooner, run `{end_command}`.")
 
 
 def describe_hold(desired: DesiredState) -> Iterator[str]:
@@ -65,3 +67,5 @@ def _describe_failover(desired: DesiredState) -> Iterator[str]:
     elif desired.architecture == FAILOVER or desired.automatic_failover_s is not None:
         yield "Failover: a replica still replaces a primary that stops or blocks."
         yield f"Fencing: a second primary would lose its writes, so REPLICAOF is still undone. {_USE_SWITCHOVER}"
+        if desired.architecture == FAILOVER:
+            yield "Monitoring: a Sentinel gets the primary back after a restart or a SENTINEL REMOVE."

@@ -62,7 +62,7 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
     usual = target.spec.get(name, target.catalog.defaults[name])
     previous = next((one for one in read_in_force(found, transport) if one.name == name), None)
     if same_value(name, value, usual):
-        remedy = f"To return to it, run `{previous.end_command(found.instance)}`." if previous else ""
+        remedy = f"To return to it, run `{previous.end_command(found.namespace, found.instance)}`." if previous else ""
         raise ChangeRefusedError(f"{name} is {value!r} without an override; nothing was changed", remedy=remedy)
     _refuse_unless_running(found)
 
@@ -77,14 +77,16 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
             *_warnings(name, value, usual, target.memory_limit),
         )
         confirm("\n".join(lines), yes=request.yes)
-        if _read_spec(found) != target.spec:
-            raise ChangeRefusedError("the spec has changed meanwhile; nothing was changed", remedy="Run it again.")
         # Like an update, continue without the test: the servers may be at the `maxclients` that this raises.
         if not dry_run_setting(pool, found.discovery(), name, value):
             typer.echo("warning: skipped the dry run, because no server responds.", err=True)
         setting = new_override(
             found.api, OverrideKind.SETTING, subject=name, value=value, reason=request.reason, duration=request.duration
         )
+        # An update that takes the Lease after this point finds the setting, and keeps it.
+        _refuse_unless_running(found)
+        if _read_spec(found) != target.spec:
+            raise ChangeRefusedError("the spec has changed meanwhile; nothing was changed", remedy="Run it again.")
         record_start(found, replace(setting, spec_value=spec_value))
         applied = _await_members(found, pool, setting)
 
@@ -92,7 +94,8 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
         typer.echo(f"warning: no reply from {join_names(absent)}. A member gets the setting when it returns.", err=True)
     typer.echo(
         f"Recorded {setting.effect} until {setting.expires}, and confirmed it on {pluralize(len(applied), 'member')}. "
-        f"To keep it, put it under `config` in the spec. To end it sooner, run `{setting.end_command(found.instance)}`."
+        "To keep it, put it under `config` in the spec. "
+        f"To end it sooner, run `{setting.end_command(found.namespace, found.instance)}`."
     )
 
 
@@ -165,6 +168,6 @@ def _await_members(found: FoundInstance, pool: ConnectionPool, setting: Override
         f"the override of {setting.name} is recorded, but not all members have it after {APPLY_TIMEOUT_S:.0f} s",
         where=found.instance,
         cause=f"it is not confirmed on {join_names([str(one) for one in sorted(lacking)])}",
-        remedy=f"Find the cause with `valkeyctl logs {found.instance} -c agent --since 1m`. "
-        f"To withdraw the override, run `{setting.end_command(found.instance)}`.",
+        remedy=f"Find the cause with `{found.command('logs', '-c agent --since 1m')}`. "
+        f"To withdraw the override, run `{setting.end_command(found.namespace, found.instance)}`.",
     )

@@ -8,7 +8,7 @@ Nothing is written when an override expires: each reader compares the expiry wit
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 
@@ -16,6 +16,7 @@ from valkeyctl.dataplane.directives.eviction import tightens
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB
 from valkeyctl.dataplane.model import one_line
+from valkeyctl.dataplane.settings import same_value
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, DesiredStateError
 from valkeyctl.kube.api.objects import Object
@@ -109,25 +110,31 @@ class Override:
         return self.kind is OverrideKind.SETTING and tightens(self.subject, self.value, self.spec_value)
 
     def applies_to(self, spec: Mapping[str, str]) -> bool:
-        """Return whether the live directives of the spec still have the value that this setting replaces.
-
-        `pulumi up` changes that value only to adopt the override, which then ends with the same write.
-        """
+        """Return whether the live directives of the spec still have the value that this setting replaces."""
         return spec.get(self.subject) == self.spec_value
 
-    def end_command(self, instance: str) -> str:
+    def is_adopted_by(self, spec: Mapping[str, str], defaults: Mapping[str, str]) -> bool:
+        """Return whether the live directives of the spec have changed to this setting, which ends it."""
+        wanted = spec.get(self.subject, defaults.get(self.subject))
+        if wanted is None or self.applies_to(spec):
+            return False
+        # A larger memory limit brings a `maxmemory` of its own, which may be above the one for the night.
+        goes_further = self.subject == MAXMEMORY and self.may_wait and not tightens(MAXMEMORY, self.value, wanted)
+        return goes_further or same_value(self.subject, self.value, wanted)
+
+    def end_command(self, namespace: str, instance: str) -> str:
         """Return the command that ends the override."""
-        return f"valkeyctl override end {instance} {self.name}"
+        return f"valkeyctl override end {instance} {self.name} -n {namespace}"
 
-    def describe(self, instance: str, now: datetime) -> str:
+    def describe(self, namespace: str, instance: str, now: datetime) -> str:
         """Return the line for `status` and previews, for an override that is in force."""
-        return f"override: {self}" if self.is_active(now) else self.describe_wait(instance)
+        return f"override: {self}" if self.is_active(now) else self.describe_wait(namespace, instance)
 
-    def describe_wait(self, instance: str) -> str:
+    def describe_wait(self, namespace: str, instance: str) -> str:
         """Return the line for a setting that has expired, but is still in force."""
         return (
             f"an expired override stays, because the spec's {self.spec_value!r} may evict keys or reject writes: "
-            f"{self}. Adopt it in the spec, delete keys, or run `{self.end_command(instance)}`"
+            f"{self}. Adopt it in the spec, delete keys, or run `{self.end_command(namespace, instance)}`"
         )
 
     def __str__(self) -> str:
@@ -160,6 +167,10 @@ class Overrides:
     def without(self, *removed: Override) -> Overrides:
         """Return the record without these overrides. One that has been replaced meanwhile stays."""
         return Overrides(tuple(entry for entry in self.entries if entry not in removed))
+
+    def with_replaced(self, old: Override, new: Override) -> Overrides:
+        """Return the record with `new` in place of `old`, unless that has been ended or replaced meanwhile."""
+        return Overrides(tuple(new if entry == old else entry for entry in self.entries))
 
     def with_added(self, *added: Override) -> Overrides:
         """Return the record with these overrides in place of any that have the same names."""
@@ -229,6 +240,12 @@ def add_overrides(api: Api, namespace: str, instance: str, *added: Override) -> 
 def remove_overrides(api: Api, namespace: str, instance: str, *removed: Override) -> None:
     """Remove overrides from the record. Idempotent. Raises KubeError."""
     _update(api, desired_state_path(namespace, instance), lambda overrides: overrides.without(*removed))
+
+
+def write_spec_value(api: Api, namespace: str, instance: str, setting: Override, spec_value: str | None) -> None:
+    """Record that a setting now replaces another value in the spec. Idempotent. Raises KubeError."""
+    changed = replace(setting, spec_value=spec_value)
+    _update(api, desired_state_path(namespace, instance), lambda overrides: overrides.with_replaced(setting, changed))
 
 
 def _update(api: Api, path: str, change: Callable[[Overrides], Overrides]) -> None:

@@ -58,7 +58,7 @@ from valkeyctl.operations.steps.data_loss import report_new_losses
 from valkeyctl.operations.steps.manual_changes import disown_template_defaults
 from valkeyctl.operations.steps.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.steps.memory.resize import Resizer
-from valkeyctl.operations.steps.overrides import refuse_during_hold, remove_ended_overrides
+from valkeyctl.operations.steps.overrides import keep_late_settings, refuse_during_hold, remove_ended_overrides
 from valkeyctl.operations.steps.pods.agents import replace_rejected_tokens
 from valkeyctl.operations.steps.pods.code import CodeStore
 from valkeyctl.operations.steps.pods.egress import EgressWatch
@@ -308,13 +308,14 @@ def _lock_instance(
 ) -> Generator[UpdateContext]:
     """Hold the instance's Lease, and provide the context of the update.
 
-    Raises ChangeRefusedError if the instance is on hold, or was lost and would be recreated without its data.
+    Raises ChangeRefusedError if an override conflicts, or a lost instance would be recreated without its data.
     """
     ref = desired.ref
     discovery = WatchedDiscovery(api, ref.namespace, ref.instance, desired.port)
     with closing(discovery), ExitStack() as cleanup:
         lease = cleanup.enter_context(hold_update_lease(api, ref, engine))
         refuse_during_hold(api, ref)
+        keep_late_settings(desired, discovery, engine)
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, ref.namespace, ref.instance)
         if has_never_had_data(previous, formed=formed):

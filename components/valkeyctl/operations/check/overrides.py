@@ -4,11 +4,10 @@ from contextlib import suppress
 from functools import partial
 
 from valkeyctl.dataplane.directives.catalog import catalog_of_version
-from valkeyctl.dataplane.directives.eviction import MAXMEMORY_POLICY, tightens
+from valkeyctl.dataplane.directives.eviction import MAXMEMORY_POLICY
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.memory_budget import MAXMEMORY
-from valkeyctl.dataplane.settings import same_value
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.labels import desired_state_name
 from valkeyctl.kube.ownership import ObjectRef
@@ -23,13 +22,13 @@ _LOCATION_KEYS = ("namespace", "instance", "context", "kubeconfig")
 
 
 def warn_of_overrides(change: Change) -> None:
-    """Warn of each override that is in force, even while other inputs are unknown."""
+    """Warn of each override that is in force, even while other inputs are unknown. A refresh does so too."""
     new = change.new
-    if change.is_new or new.unknown.intersection(_LOCATION_KEYS):
+    if change.is_new or change.is_refreshed or new.unknown.intersection(_LOCATION_KEYS):
         return
     with suppress(KubeError):  # The other checks report it.
         for override in _read_in_force(new):
-            change.engine.warn(override.describe(new.instance, new.api.now()))
+            change.engine.warn(override.describe(new.namespace, new.instance, new.api.now()))
 
 
 def refuse_conflicts(change: Change) -> None:
@@ -45,9 +44,9 @@ def refuse_conflicts(change: Change) -> None:
         if conflict := find_conflict(override, new if change.is_new else change.old, new):
             raise ChangeRefusedError(
                 f"the change conflicts with an override: {conflict}; nothing was changed",
-                cause=override.describe(new.instance, new.api.now()),
+                cause=override.describe(new.namespace, new.instance, new.api.now()),
                 remedy=f"To adopt the override, set `config.{override.name}` to {override.value!r}. "
-                f"To end it, run `{override.end_command(new.instance)} -n {new.namespace}`.",
+                f"To end it, run `{override.end_command(new.namespace, new.instance)}`.",
             )
 
 
@@ -59,9 +58,7 @@ def find_conflict(setting: Override, old: PreflightInputs, new: PreflightInputs)
         return f"Valkey {new.version} has no live setting {name}"
     if not setting.applies_to(new.live_settings):
         wanted = new.live_settings.get(name, catalog.defaults[name])
-        # A larger memory limit brings a `maxmemory` of its own, which may be above the one for the night.
-        goes_further = name == MAXMEMORY and setting.may_wait and not tightens(name, setting.value, wanted)
-        return "" if goes_further or same_value(name, setting.value, wanted) else f"it sets {name} to {wanted!r}"
+        return "" if setting.is_adopted_by(new.live_settings, catalog.defaults) else f"it sets {name} to {wanted!r}"
     if name == MAXMEMORY and memory_limit_of(old.size) != memory_limit_of(new.size):
         return "it changes the memory limit"
     if name in (MAXMEMORY, MAXMEMORY_POLICY) and new.shards < old.shards:

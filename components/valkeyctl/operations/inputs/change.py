@@ -119,6 +119,7 @@ class Change:
         is_new: Whether Pulumi has passed no previous properties. The instance may exist nevertheless.
         is_planning: Whether this is `check`, after which the same run may still create a missing Secret or namespace.
         is_in_state: Whether Pulumi's state has the resource, which makes a creation a replacement (`--replace`).
+        is_refreshed: Whether this run has refreshed the resource before the call.
     """
 
     old: PreflightInputs
@@ -127,6 +128,7 @@ class Change:
     is_new: bool
     is_planning: bool = False
     is_in_state: bool = False
+    is_refreshed: bool = False
 
     @classmethod
     def of(cls, olds: Props, news: Props, engine: Engine, *, is_in_state: bool = False) -> Change:

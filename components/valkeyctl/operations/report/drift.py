@@ -129,7 +129,7 @@ def _describe_overrides(desired: AssignmentInputs, api: Api) -> tuple[str, ...]:
     record = read_overrides(api, ref.namespace, ref.instance)
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, ref.port)
     overrides = in_force(record, discovery, partial(dialer_of, ref, api))
-    return tuple(override.describe(ref.instance, api.now()) for override in overrides)
+    return tuple(override.describe(ref.namespace, ref.instance, api.now()) for override in overrides)
 
 
 def _describe_stray_endpoints(desired: AssignmentInputs, api: Api) -> list[PlanLine]:

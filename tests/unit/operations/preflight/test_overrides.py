@@ -13,6 +13,7 @@ from valkeyctl.kube.records.desired_state import ensure_desired_state
 from valkeyctl.kube.records.overrides import OverrideKind
 from valkeyctl.operations.check.overrides import find_conflict, refuse_conflicts, warn_of_overrides
 from valkeyctl.operations.inputs.change import parse_preflight
+from valkeyctl.providers.preflight import PreflightProvider
 
 SPEC = {"settings": {"maxmemory": "100"}, "version": "9.1.5", "shards": 3, "size": {"limits": {"memory": "256Mi"}}}
 LARGER = {"size": {"limits": {"memory": "1Gi"}}}
@@ -61,6 +62,16 @@ def test_hold_is_shown_and_refuses_only_a_changed_spec(fake, inputs):
         refuse_conflicts(changed)
     put_overrides(fake, override(OverrideKind.HOLD, expired=True))
     refuse_conflicts(changed)
+
+
+@pytest.mark.usefixtures("one_run")
+def test_refresh_names_the_overrides_and_the_check_after_it_does_not_repeat_them(fake, inputs, capsys):
+    put_overrides(fake, override(OverrideKind.HOLD))
+    provider = PreflightProvider()
+    provider.read("valkey/sessions", inputs)
+    assert "override: hold on repairs" in capsys.readouterr().err
+    provider.check(inputs, inputs)
+    assert "override: hold on repairs" not in capsys.readouterr().err
 
 
 def test_expired_maxmemory_counts_while_no_server_shows_that_it_has_ended(fake, inputs):
