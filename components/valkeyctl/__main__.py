@@ -1,16 +1,20 @@
 """Entry point of the `valkeyctl` command and of `python -m valkeyctl`."""
 
 import errno
+import gc
 import os
 import sys
 
 from valkeyctl.cli.main import app
 
 _WRITE_ERRORS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
+#: Imports are much of a command's time, and create no garbage. The default would collect it after 2,000 objects.
+_GC_THRESHOLD = 200_000
 
 
 def main() -> None:
     """Run the CLI. Exit with status 2 on an OSError, because `--exit-code` reserves 1 for an unhealthy instance."""
+    gc.set_threshold(_GC_THRESHOLD)
     try:
         try:
             app(prog_name="valkeyctl")

@@ -10,13 +10,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 
-from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of
-from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import (
     COMPONENT_LABEL,
     INSTANCE_LABEL,
@@ -26,7 +24,6 @@ from valkeyctl.kube.labels import (
     job_status_name,
     status_name,
 )
-from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
 from valkeyctl.kube.records.desired_state import (
     DesiredState,
@@ -38,6 +35,9 @@ from valkeyctl.kube.records.status import (
     parse_status,
 )
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
+lazy from valkeyctl.dataplane.connection.client import Dialer
+lazy from valkeyctl.kube.api.portforward import dialer_for
+lazy from valkeyctl.kube.pods.discovery import MemberDiscovery
 
 
 @dataclass(frozen=True)

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from typing import Any
 
 import typer
-from rich.console import Console
-from rich.text import Text
+lazy from rich.console import Console
+lazy from rich.text import Text
 
 lazy from valkeyctl.cli.lookup import FoundInstance, find_instances, not_found_message
 lazy from valkeyctl.dataplane.errors import ValkeyctlError

@@ -4,12 +4,12 @@ import typer
 
 from valkeyctl.cli.confirmation import confirm
 from valkeyctl.cli.lookup import FoundInstance
-from valkeyctl.cli.overrides.eviction import predict_loss, require_consent
 from valkeyctl.cli.overrides.record import read_in_force, record_end
-from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.directives.values import ALIASES
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.records.overrides import OverrideKind
+lazy from valkeyctl.cli.overrides.eviction import predict_loss, require_consent
+lazy from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 
 _EFFECTS = {
     OverrideKind.HOLD: "The agents then undo every manual change that differs from the spec.",

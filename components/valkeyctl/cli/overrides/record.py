@@ -10,7 +10,7 @@ from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.leases.reconcile import held_by, is_held_by_agent
 from valkeyctl.kube.records.history import EntryKind, HistoryEntry, append_history
 from valkeyctl.kube.records.overrides import Override, add_overrides, read_overrides, remove_overrides
-from valkeyctl.operations.observe.overrides import in_force
+lazy from valkeyctl.operations.observe.overrides import in_force
 
 
 def read_in_force(found: FoundInstance, transport: str) -> tuple[Override, ...]:

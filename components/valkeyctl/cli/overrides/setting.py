@@ -10,7 +10,6 @@ import typer
 from valkeyctl.agent.files import LIVE
 from valkeyctl.cli.confirmation import confirm
 from valkeyctl.cli.lookup import FoundInstance
-from valkeyctl.cli.overrides.eviction import predict_loss, require_consent
 from valkeyctl.cli.overrides.record import read_in_force, record_start, running_update
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.directives.catalog import catalog_of_version
@@ -35,6 +34,7 @@ from valkeyctl.kube.records.overrides import (
 from valkeyctl.operations.observe.limits import read_limits
 from valkeyctl.operations.observe.overrides import config_of
 from valkeyctl.operations.steps.config.dry_run import dry_run_setting
+lazy from valkeyctl.cli.overrides.eviction import predict_loss, require_consent
 
 #: Seconds to wait for the agents, which normally apply a setting as soon as their watch reports it.
 APPLY_TIMEOUT_S = 10.0

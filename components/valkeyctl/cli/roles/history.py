@@ -7,9 +7,9 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
-from valkeyctl.cli.members import MemberOverview
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.records.history import EntryKind, HistoryEntry
+lazy from valkeyctl.cli.members import MemberOverview
 
 _STYLES = {
     EntryKind.FAILOVER: "yellow",

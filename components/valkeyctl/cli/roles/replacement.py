@@ -5,14 +5,12 @@ from contextlib import suppress
 import typer
 
 from valkeyctl.cli.roles.session import Session
-from valkeyctl.cli.roles.switchover import describe_move, require_current_agents, require_no_obstacle, run_move
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError, UnreachableError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.wait import SLOW_POLL_S, Poll
+from valkeyctl.dataplane.wait import POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import with_added
 from valkeyctl.kube.api.quantity import quantity
-from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 from valkeyctl.kube.pods.eviction import delete_pod
 from valkeyctl.kube.pods.state import NODE_LOST, PodState
 from valkeyctl.kube.pods.volumes import Claim, claim_name, create_claim, read_claims, successor_metadata
@@ -23,6 +21,8 @@ from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.plan.replacement import replacement_obstacle
 from valkeyctl.operations.plan.rollout_model import ObservedInstance, copy_flaw
 from valkeyctl.operations.plan.switchover import Move
+lazy from valkeyctl.cli.roles.switchover import describe_move, require_current_agents, require_no_obstacle, run_move
+lazy from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 
 SETTLE_TIMEOUT_S = 3.0
 """Seconds for which a refusal is checked again under the Lease, because a replica can lag for a moment."""
@@ -138,7 +138,7 @@ def _await_successor(session: Session, old: PodState, claim: Claim | None, timeo
     """Return the new Pod once it is a good copy. The Lease is free meanwhile, because the agents attach that Pod."""
     member = old.member
     pod = old
-    for _ in Poll("the new Pod", timeout_s, SLOW_POLL_S):
+    for _ in Poll("the new Pod", timeout_s, POLL_S):
         with suppress(KubeError, UnreachableError):
             session.refresh()
             pod = session.pods()[member]

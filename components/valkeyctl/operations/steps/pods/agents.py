@@ -10,7 +10,6 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from valkeyctl.agent.env import AGENT_PORT, SELF_CHECK_PATH
-from valkeyctl.agent.metrics.selfcheck import Problem
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, fan_out
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import join_names
@@ -25,6 +24,7 @@ from valkeyctl.kube.labels import AGENT_CONTAINER, agent_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of
 from valkeyctl.kube.records.serialization import decode
+lazy from valkeyctl.agent.metrics.selfcheck import Problem
 
 FAILOVER_READY = "FailoverReady"
 CHECK_TIMEOUT_S = 8.0
