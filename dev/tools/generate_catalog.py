@@ -1,6 +1,7 @@
 """Generator of `dataplane/directives/catalog.json`, the directives of each supported Valkey minor version.
 
 Run `python -m dev.tools.generate_catalog` after adding a version to `RELEASES`. A test checks that the file is current.
+A version without a package needs `LOCAL_VALKEY_BIN`.
 
 All data comes from real servers, not from documentation. A server that is started with an invalid value reports the
 directive's type, range or choices. A running server rejects `CONFIG SET` for a directive that needs a restart, even if
@@ -20,8 +21,9 @@ from typing import cast
 
 import valkey
 
-from dev.local.toolchain import servers
+from dev.local.toolchain import host_tools, servers
 from valkey_components.config.versions import RELEASES
+from valkeyctl.dataplane.settings import FORKLESS_POLICY
 from valkeyctl.dataplane.wait import Poll
 
 TARGET = Path(__file__).parents[2] / "components" / "valkeyctl" / "dataplane" / "directives" / "catalog.json"
@@ -30,6 +32,15 @@ TARGET = Path(__file__).parents[2] / "components" / "valkeyctl" / "dataplane" / 
 _INVALID_DIRECTIVE = "no-such-setting-at-all"
 # `running` sets these on the command line, so their values are not defaults.
 _SET_AT_START = frozenset({"port", "unixsocket", "dir"})
+# Whether the server accepts a value depends on a directive that needs a restart, so both change together.
+_TREATED_AS_START_ONLY = frozenset({FORKLESS_POLICY})
+#: The directives that keep their kind from before Valkey 9.2.
+_EARLIER_KINDS = {
+    # The agents could not read the replication offset of a file that is compressed as a whole.
+    "rdbcompression": "bool",
+    # They also accept units now, but the kind `memory` would reject the -1 that turns them off.
+    **dict.fromkeys(("commandlog-reply-larger-than", "commandlog-request-larger-than"), "int -1 9223372036854775807"),
+}
 _INT64_MIN, _INT64_MAX = "-9223372036854775808", "9223372036854775807"
 
 
@@ -44,11 +55,14 @@ class VersionCatalog:
 
 def probe(version: str) -> VersionCatalog:
     """Query the server of a minor version, such as "9.1", for its directives."""
-    binary = servers.fetched(version)
+    # A server on PATH may be another patch release than the packaged one.
+    selected = host_tools.selected_valkey()
+    binary = servers.binary(version) if selected and selected.minor == version else servers.fetched(version)
     with tempfile.TemporaryDirectory() as folder, running(binary, folder) as client:
         values = cast("dict[str, str]", client.config_get("*"))
         start_only = frozenset(name for name, value in values.items() if not _can_be_set(client, name, value))
-        kinds = {name: _kind(binary, folder, name) for name in values}
+        kinds = {name: _EARLIER_KINDS.get(name) or _kind(binary, folder, name) for name in values}
+    start_only |= _TREATED_AS_START_ONLY.intersection(values)
     defaults = {name: value for name, value in values.items() if name not in start_only | _SET_AT_START}
     return VersionCatalog(kinds, start_only, defaults)
 

@@ -19,7 +19,9 @@ from tests.dataplane.servers import PORT
 from tests.support.specs import IN_MEMORY
 from tests.support.timeouts import wait_until
 from valkey_components import ClusterArgs, ReplicaArgs
+from valkey_components.config.forkless import forkless_defaults
 from valkey_components.config.render import live_file
+from valkey_components.config.versions import image_of
 from valkeyctl.backup.connection import Connection
 from valkeyctl.dataplane.memory_budget import MIB
 from valkeyctl.dataplane.model import Member
@@ -37,7 +39,8 @@ def limited_memory(**config: str) -> Generator[None]:
     created: list[Path] = []
 
     def configure_with_limit(pod: Pod, settings: Any) -> None:
-        configure(pod, {**settings, "repl-timeout": "60", "bind-source-addr": pod.address})
+        forkless = forkless_defaults(image_of(pod.line), config)
+        configure(pod, {**settings, **forkless, "repl-timeout": "60", "bind-source-addr": pod.address})
         args = ReplicaArgs if isinstance(pod, GroupPod) else ClusterArgs
         spec: dict[str, Any] = {"version": pod.line, "config": {"maxmemory-policy": "allkeys-lru", **config}}
         if args is ReplicaArgs:
@@ -98,13 +101,14 @@ def fill(pods: Pods, keys: int) -> None:
     """Write incompressible values of 1 kB to s0-0, no faster than its replicas follow."""
     with connect(pods) as server:
         for first in range(0, keys, 5000):
-            _write(server, list(range(first, first + 5000)))
+            write(server, list(range(first, first + 5000)))
             server.call(("WAIT", int(server.info()["connected_slaves"]), 10_000))
 
 
-def _write(server: Connection, numbers: list[int]) -> None:
-    value = os.urandom(VALUE_BYTES)
-    server.send(b"".join([_SET % (number, VALUE_BYTES, value) for number in numbers]))
+def write(server: Connection, numbers: list[int], value_bytes: int = VALUE_BYTES) -> None:
+    """Write the keys with these numbers in one pipeline."""
+    value = os.urandom(value_bytes)
+    server.send(b"".join([_SET % (number, value_bytes, value) for number in numbers]))
     server.expect_ok(len(numbers))
 
 
@@ -133,18 +137,18 @@ def writing(pods: Pods, rate: int, keys: int) -> Generator[Waits]:
     """Write `rate` values a second to s0-0 during the block, scattered over `keys` keys. Fails if a write does."""
     waits, done = Waits(), threading.Event()
 
-    def write() -> None:
+    def write_batches() -> None:
         with connect(pods) as server:
             for first in range(0, 600 * rate, BATCH):
                 started = time.monotonic()
-                _write(server, [number * 7919 % keys for number in range(first, first + BATCH)])
+                write(server, [number * 7919 % keys for number in range(first, first + BATCH)])
                 waits.seconds.append(time.monotonic() - started)
                 waits.sent_at.append(started)
                 if done.wait(BATCH / rate - waits.seconds[-1]):
                     return
 
     with ThreadPoolExecutor() as pool:
-        writer = pool.submit(write)
+        writer = pool.submit(write_batches)
         try:
             yield waits
         finally:

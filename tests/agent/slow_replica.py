@@ -20,13 +20,18 @@ _IDLE_TIMEOUT_S = 120
 
 
 class Throttle(socketserver.ThreadingTCPServer):
-    """A relay to a server. A change of `bytes_per_s` also applies to open connections; 0 is no limit."""
+    """A relay to a server. A change of `bytes_per_s` also applies to open connections; 0 is no limit.
+
+    While `is_flowing` is cleared, it reads nothing, as a replica on a frozen machine does.
+    """
 
     daemon_threads = True
 
     def __init__(self, address: str) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self.bytes_per_s = 0
+        self.is_flowing = threading.Event()
+        self.is_flowing.set()
         self._address = address
 
     def finish_request(self, request: Any, client_address: Any) -> None:  # noqa: ARG002 - the base class defines it
@@ -35,6 +40,7 @@ class Throttle(socketserver.ThreadingTCPServer):
             upstream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * _CHUNK_BYTES)
             targets = {request: upstream, upstream: request}
             while readable := select.select(list(targets), [], [], _IDLE_TIMEOUT_S)[0]:
+                self.is_flowing.wait(_IDLE_TIMEOUT_S)
                 for source in readable:
                     if not (data := source.recv(_CHUNK_BYTES)):
                         return
@@ -52,6 +58,7 @@ def throttled_replica(
         throttle.bytes_per_s = bytes_per_s
         threading.Thread(target=throttle.serve_forever, daemon=True).start()
         cleanup.callback(throttle.shutdown)
+        cleanup.callback(throttle.is_flowing.set)
         options = {"primaryuser": user, "primaryauth": SYSTEM_PASSWORDS[user]}
         server = Server(primary.line, "slow", new_address(), directory, options, cluster_mode=False)
         server.start()

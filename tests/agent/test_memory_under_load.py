@@ -4,7 +4,7 @@ import io
 import time
 from collections.abc import Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -13,7 +13,7 @@ import pytest
 
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, SECOND
-from tests.agent.limited_memory import Waits, connect, fill, limited_memory, stats, writing
+from tests.agent.limited_memory import Waits, connect, fill, limited_memory, stats, write, writing
 from tests.agent.pods import Pods, eventually
 from tests.agent.slow_replica import throttled_replica
 from tests.agent.topologies import MANUAL, formed_group
@@ -33,6 +33,7 @@ from valkeyctl.dataplane.model import Member
 FULL = 220_000
 """More keys than fit into any `maxmemory` of these tests."""
 TIMEOUT_S = 120
+WRITERS = 10
 
 
 @contextmanager
@@ -48,6 +49,38 @@ def shard(version: str, replicas: int, **config: str) -> Generator[Pods]:
 def assert_no_stall(waits: Waits) -> None:
     assert max(waits.seconds) < 2
     assert waits.worst_minute_s < 6
+
+
+@pytest.mark.core
+@pytest.mark.slow
+def test_replica_that_freezes_in_its_full_sync_holds_up_no_write(version: str, tmp_path: Path) -> None:
+    """A forkless sync locks the keys that it has queued. The one that it is sending stays locked, and is not hit."""
+    with shard(version, replicas=0) as pods:
+        fill(pods, 100_000)
+        with throttled_replica(pods.pods[FIRST], tmp_path, bytes_per_s=10_000_000) as (replica, link):
+            eventually(lambda: stats(pods)["current_save_keys_processed"], pods)
+            link.is_flowing.clear()
+            waits: list[float] = []
+            with ExitStack() as stack:
+                # Each writer stops at the first locked key of its part, and all parts together have every key.
+                writers = [stack.enter_context(connect(pods)) for _ in range(WRITERS)]
+                started = time.monotonic()
+                pool = stack.enter_context(ThreadPoolExecutor(WRITERS))
+
+                def overwrite(part: int) -> None:
+                    write(writers[part], list(range(part, 100_000, WRITERS)), value_bytes=1)
+                    waits.append(time.monotonic() - started)
+
+                futures = [pool.submit(overwrite, part) for part in range(WRITERS)]
+                eventually(lambda: len(waits) >= WRITERS - 1, pods, MAX_WAIT_S)
+                link.bytes_per_s = 0
+                link.is_flowing.set()
+                for future in futures:
+                    future.result()
+            print(sorted(waits))  # noqa: T201 - `-rP` shows it
+            with replica.client() as client:
+                eventually(lambda: client.info()["master_link_status"] == "up", pods, TIMEOUT_S)
+                eventually(lambda: client.dbsize() == 100_000 and client.strlen("{k}00099999") == 1, pods)
 
 
 def test_slow_replica_backs_off_and_is_reported_while_writes_continue(version: str, tmp_path: Path) -> None:

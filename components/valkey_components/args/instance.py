@@ -15,7 +15,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, mod
 from valkeyctl.dataplane.directives.values import MIN_BYTES, memory_bytes
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
-from valkeyctl.dataplane.settings import OBSOLETE_DIRECTIVES
+from valkeyctl.dataplane.settings import FORKLESS_INFRASTRUCTURE, FORKLESS_POLICY, OBSOLETE_DIRECTIVES, PREFER_FORKLESS
 from valkeyctl.kube import labels
 from valkeyctl.operations.inputs.agent_image import AGENT_IMAGE, python_problem
 from valkeyctl.operations.inputs.consent import CODES_PATTERN
@@ -26,6 +26,7 @@ from ..config.validate import MIN_AGENT_MEMORY, Config
 from ..config.versions import (
     DEFAULT_VERSION,
     catalog_of,
+    has_reliable_forkless,
     image_of,
     image_problem,
     in_registry,
@@ -665,6 +666,7 @@ def _config_rules(args: InstanceSettings, replicas: int, config: dict[str, str])
             yield "save", "requires a volume for the RDB file; set persistence"
     elif config.get("appendonly", "").lower() == "no" and "save" in config and not config["save"].strip():
         yield "save", _NOTHING_STORED
+    yield from _forkless_rules(args.server_image, config)
     if int(config.get("min-replicas-to-write", 0)) > replicas:
         yield "min-replicas-to-write", too_few_replicas_reason(replicas)
     if "cluster-node-timeout" in config:
@@ -675,6 +677,12 @@ def _config_rules(args: InstanceSettings, replicas: int, config: dict[str, str])
         reason = _maxmemory_problem(args, memory_bytes(config["maxmemory"]))
         if reason:
             yield "maxmemory", reason
+
+
+def _forkless_rules(image: str, config: dict[str, str]) -> Iterator[tuple[str, str]]:
+    infrastructure = config.get(FORKLESS_INFRASTRUCTURE, "yes" if has_reliable_forkless(image) else "no")
+    if config.get(FORKLESS_POLICY, "").lower() == PREFER_FORKLESS and infrastructure.lower() == "no":
+        yield FORKLESS_POLICY, f"requires {FORKLESS_INFRASTRUCTURE}: true, the default from Valkey 9.2.2 on"
 
 
 def too_few_replicas_reason(replicas: int) -> str:
@@ -690,4 +698,5 @@ def _maxmemory_problem(args: InstanceSettings, value: int) -> str:
     if limit is None or value < size_bytes(limit):
         return ""
     default = f"omit maxmemory to use the default, {MemoryBudget(size_bytes(limit)).maxmemory // MIB}mb"
-    return f"must be below the memory limit; the limit is {limit}; {default}"
+    more = " or more" if has_reliable_forkless(args.server_image) else ""
+    return f"must be below the memory limit; the limit is {limit}; {default}{more}"

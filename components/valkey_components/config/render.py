@@ -35,6 +35,7 @@ from ..args.replication import ReplicationSettings
 from ..args.search import COORDINATOR_SETTING, module_arguments
 from ..args.validation import size_bytes
 from ..manifests.network import tls
+from .forkless import forkless_defaults, never_forks
 from .validate import is_applied
 from .versions import catalog_of, image_of, is_at_least, is_supported_release, older_minor_versions
 
@@ -197,9 +198,21 @@ def _unsupported_by_older_versions(args: Settings) -> dict[str, str]:
         for name, value in desired:
             if name not in older.kinds or name in older.start_only or value_problem(name, older.kinds[name], value):
                 yield name
+        # An older server forks, so it keeps its lower `maxmemory`.
+        if exceeds_forking_share(args) and MAXMEMORY not in args.config:
+            yield from (MAXMEMORY, OUTPUT_BUFFER_LIMIT)
 
     minors = older_minor_versions(args.server_image)
     return {minor: " ".join(unsupported(catalog_of(image_of(minor)))) for minor in minors}
+
+
+def exceeds_forking_share(args: Settings) -> bool:
+    """Return whether the servers never fork, and may hold more data than would leave room for a fork."""
+    limit = memory_limit(args)
+    settings = _effective_settings(args)
+    if limit is None or not never_forks(args, settings):
+        return False
+    return memory_bytes(settings[MAXMEMORY]) > MemoryBudget(limit).maxmemory
 
 
 def node_timeout_ms(args: ClusterSettings) -> int:
@@ -241,16 +254,18 @@ def configuration_warnings(args: Settings) -> dict[str, str]:
 
 
 def headroom_warning(args: Settings) -> str:
-    """Return a warning if `config.maxmemory` leaves a full server less memory for a fork than the default, or ""."""
+    """Return a warning if `config.maxmemory` leaves a full server less headroom than the default, or ""."""
     limit = memory_limit(args)
-    maxmemory = memory_bytes(_effective_settings(args).get(MAXMEMORY, "0"))
-    if not limit or not maxmemory or maxmemory <= MemoryBudget(limit).maxmemory:
+    settings = _effective_settings(args)
+    maxmemory = memory_bytes(settings.get(MAXMEMORY, "0"))
+    if not limit or not maxmemory or maxmemory <= _default_budget(args, settings, limit).maxmemory:
         return ""
+    needed = limit_for(maxmemory, is_forkless=never_forks(args, settings))
     return (
         f"config.maxmemory is {maxmemory / limit:.0%} of the memory limit, which suits a server that mostly reads. "
         "On a full server with many writes, a full sync or an AOF rewrite can pause them, or never finish. "
         "To avoid that, set resources.limits.memory to at least "
-        f"{_rounded_up(limit_for(maxmemory))}, or omit config.maxmemory"
+        f"{_rounded_up(needed)}, or omit config.maxmemory"
     )
 
 
@@ -299,16 +314,24 @@ def _effective_settings(args: Settings) -> dict[str, str]:
         if is_module_setting(name) or is_applied(name, kinds, cluster=args.cluster_mode)
     }
     applied.pop(COORDINATOR_SETTING, None)  # It becomes an argument of the module.
-    settings = {**_defaults(args), **{name: normalize(name, str(value)) for name, value in applied.items()}}
+    configured = {name: normalize(name, str(value)) for name, value in applied.items()}
+    settings = {**_defaults(args), **forkless_defaults(args.server_image, configured), **configured}
     if args.persistence is not None and settings["appendonly"] == "no" and "save" not in applied:
         settings["save"] = SAVE_POINTS
-    if not args.resources.limits.memory:
+    limit = memory_limit(args)
+    if limit is None:
         return settings
-    maxmemory = memory_bytes(settings[MAXMEMORY]) if MAXMEMORY in settings else None
-    budget = MemoryBudget(size_bytes(args.resources.limits.memory), maxmemory).directives()
+    if MAXMEMORY in settings:
+        budget = MemoryBudget(limit, memory_bytes(settings[MAXMEMORY])).directives()
+    else:
+        budget = _default_budget(args, settings, limit).directives()
     # The last entry for a client class wins, so `config` overrides only the classes that it names.
     output_limits = f"{budget[OUTPUT_BUFFER_LIMIT]} {settings.get(OUTPUT_BUFFER_LIMIT, '')}"
     return {**budget, **settings, OUTPUT_BUFFER_LIMIT: output_limits}
+
+
+def _default_budget(args: Settings, settings: Mapping[str, str], limit: int) -> MemoryBudget:
+    return MemoryBudget.forkless(limit) if never_forks(args, settings) else MemoryBudget(limit)
 
 
 def _defaults(args: Settings) -> dict[str, str]:

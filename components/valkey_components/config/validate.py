@@ -13,7 +13,7 @@ from valkeyctl.dataplane.spelling import did_you_mean
 
 from ..args.modules import CREDENTIAL, CREDENTIAL_REASON, config_text
 from ..args.validation import Problem, fail, raise_problems
-from .versions import RELEASES, SUPPORTED, catalog_of, is_newer_than_catalog, minor_version_of
+from .versions import RELEASES, SUPPORTED, catalog_of, is_at_least, is_newer_than_catalog, minor_version_of
 
 #: Minimum memory limit of a server. It covers the backlog and a few clients, without any keys.
 MIN_SERVER_MEMORY = "32Mi"
@@ -28,8 +28,8 @@ ConfigValue = str | int | bool | tuple[str | int, ...] | list[str | int]
 #: The server ignores case and splits a line at spaces, so any other name could stand for a reserved directive.
 _DIRECTIVE_NAME = re.compile(r"[a-z][a-z0-9-]*")
 
-#: Directive → why its additional values in a newer version are rejected.
-_NEWER_NOTES = {"rdbcompression": ", because the agents cannot rank a compressed file's data in a failover"}
+#: Directive → why the additional values of Valkey 9.2 are rejected.
+_NOTES = {"rdbcompression": ", because the agents cannot rank a compressed file's data in a failover"}
 
 
 def _value_text(value: object) -> str:
@@ -74,7 +74,7 @@ def check(config: Mapping[str, str], image: str, *, cluster: bool = True, tls: b
         elif name in settings:
             has_choices = settings[name].startswith("enum ") or name == "notify-keyspace-events"
             if not (newer and has_choices) and (problem := value_problem(name, settings[name], value)):
-                note = _NEWER_NOTES.get(name, "") if newer else ""
+                note = _NOTES.get(name, "") if is_at_least(image, 9, 2) else ""
                 yield Problem((name,), value, problem + note)
         elif name not in OBSOLETE_DIRECTIVES and (problem := _unknown_name_problem(name, image)):
             yield Problem((name,), value, problem)

@@ -8,7 +8,7 @@ from valkeyctl.operations.inputs.advisories import advisory_warnings
 
 REPOSITORY = "valkey/valkey"
 #: Minor version → the release that it selects.
-RELEASES = {"8.0": "8.0.14", "8.1": "8.1.13", "9.0": "9.0.9", "9.1": "9.1.5"}
+RELEASES = {"8.0": "8.0.14", "8.1": "8.1.13", "9.0": "9.0.9", "9.1": "9.1.5", "9.2": "9.2.2"}
 DEFAULT_VERSION = "9.1"
 SUPPORTED = f"Valkey {OLDEST[0]}.{OLDEST[1]} to {NEWEST[0]}.{NEWEST[1]}"
 
@@ -116,6 +116,11 @@ def is_at_least(image: str, major: int, minor: int) -> bool:
 def aof_checks_acl(image: str) -> bool:
     """Return whether the server may apply the ACL of `default` to its AOF. A tag of 9.1.2 or later rules it out."""
     return _numbers(version_label(image) or "0") < (9, 1, 2)
+
+
+def has_reliable_forkless(image: str) -> bool:
+    """Return whether the tag is 9.2.2 or later. Earlier forkless saves could crash, or write an unloadable file."""
+    return _numbers(version_label(image) or "0") >= (9, 2, 2)
 
 
 def catalog_of(image: str) -> Catalog:

@@ -78,6 +78,15 @@ def trailing_data(name: str, where: str, *, is_aof: bool) -> PermanentError:
     )
 
 
+def inline_commands(name: str, at: int) -> PermanentError:
+    """Return the error for a file whose commands, from the offset `at` on, change the keys before them."""
+    return PermanentError(
+        f"{name} is from a replica's forkless full sync, and cannot be restored in parts",
+        cause=f"it has commands between its keys, from byte {at:,} on",
+        remedy="Start `valkey-server` with the file, and use the dump that `valkey-cli --rdb` or `SAVE` then writes.",
+    )
+
+
 def truncated(name: str, size: int) -> PermanentError:
     """Return the error for a file of `size` bytes in which the end of the RDB was not found."""
     return PermanentError(

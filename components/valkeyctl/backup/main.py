@@ -24,7 +24,9 @@ from valkeyctl.backup.names import (
     RECORD_VARIABLE,
     SAFETY_SUFFIX,
     SHRINK_VARIABLE,
+    VIA_FILE_VARIABLE,
     BackupKind,
+    ViaFile,
 )
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
@@ -129,6 +131,7 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
     backup = BackupRun(
         servers, storage, report, job.creator(), job.architecture, job.encoding, adopt=args.adopt, kind=kind, life=life
     )
+    backup.via_file = ViaFile(job.variables.get(VIA_FILE_VARIABLE, ViaFile.NONE))
     if kind is BackupKind.BEFORE_RESTORE:
         return backup.run().summary()
     backup.max_shrink_percent = int(job.variables.get(SHRINK_VARIABLE, MAX_SHRINK_PERCENT))

@@ -3,6 +3,14 @@
 from enum import StrEnum
 
 
+class ViaFile(StrEnum):
+    """The servers that save their snapshot to a file instead of forking. A full emptyDir can get a Pod evicted."""
+
+    NONE = "none"
+    REPLICAS = "replicas"
+    ALL = "all"
+
+
 class BackupKind(StrEnum):
     """The reason for a backup. Only scheduled backups count toward `retention`."""
 
@@ -29,6 +37,8 @@ NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 #: The environment variable with the percentage by which a backup may be smaller than its predecessor, and its default.
 SHRINK_VARIABLE = "BACKUP_MAX_SHRINK_PERCENT"
 MAX_SHRINK_PERCENT = 50
+#: The environment variable with the `ViaFile` of an instance whose servers have no room for a fork.
+VIA_FILE_VARIABLE = "BACKUP_VIA_FILE"
 #: The environment variable with the name of the Pod's Job.
 JOB_NAME_VARIABLE = "JOB_NAME"
 #: The environment variable that makes a Job record a successful verification in the instance's status.

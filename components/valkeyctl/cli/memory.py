@@ -153,8 +153,10 @@ def _headroom_problem(limit: int, memory: Memory | None, *, was_killed: bool) ->
         return f"was OOM-killed at its limit of {format_limit(limit)}", limit
     if memory is None:
         return None
-    if memory.resident - _EXECUTABLE_BYTES > CROWDED_SHARE * limit:
+    budget = MemoryBudget(limit, memory.limit)
+    crowded_at = budget.throttle_at if budget.has_forkless_share else CROWDED_SHARE * limit
+    if memory.resident - _EXECUTABLE_BYTES > crowded_at:
         return f"uses {memory.resident / limit:.0%} of its limit", max(memory.resident, memory.limit)
-    if memory.limit > MemoryBudget(limit).throttle_at:
+    if memory.limit > budget.throttle_at:
         return f"has a `maxmemory` of {memory.limit / limit:.0%} of its limit", memory.limit
     return None

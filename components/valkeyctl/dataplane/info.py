@@ -12,6 +12,8 @@ from valkeyctl.dataplane.model import Address
 
 FIRST_FOREIGN_REDIS: tuple[int, int] = (7, 4)
 """The first Redis version whose RDB format (12) Valkey cannot load. Source: https://valkey.io/topics/migration/."""
+FORKLESS_FIELD = "rdb_current_bgsave_type"
+"""The field of `INFO persistence` that is `forkless` during such a save or sync. Servers before 9.2 lack it."""
 
 _REPLICA_FIELD = re.compile(r"slave\d+")
 _DATABASE = re.compile(r"db\d+")

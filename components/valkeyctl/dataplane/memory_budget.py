@@ -1,9 +1,10 @@
 """The division of a server container's memory limit, and the directives that enforce it (ADR 30). Pure.
 
-    limit = data and client buffers (50% to 60%) + replication buffers, copy-on-write and overhead
+    limit = data and client buffers (50% to 80%) + replication buffers, copy-on-write and overhead
 
 Valkey counts client buffers and the replication backlog toward `maxmemory`, but not the rest. No directive bounds
-copy-on-write, so the default leaves room for an ordinary fork. The agent's memory guard is the last resort.
+copy-on-write, so the default leaves room for an ordinary fork, unless the server never forks. The agent's memory guard
+is the last resort.
 """
 
 import math
@@ -42,6 +43,8 @@ LARGE_PERCENT = 60
 """The same for the rest of the limit."""
 CROWDED_PERCENT = 70
 """The same for `MemoryBudget.crowded`."""
+FORKLESS_PERCENT = 80
+"""The same for `MemoryBudget.forkless`. Below 1 GiB, the server's fixed overhead would leave too little."""
 # Valkey's own defaults. The budget never raises them.
 _VALKEY_QUERY_BUFFER = 1024 * MIB
 _VALKEY_BULK_LENGTH = 512 * MIB
@@ -70,8 +73,25 @@ class MemoryBudget:
 
     @classmethod
     def crowded(cls, limit: int) -> MemoryBudget:
-        """Return the budget with the most data that a limit holds safely."""
+        """Return the budget with the most data that a limit holds safely if the server forks."""
         return cls(limit, limit * CROWDED_PERCENT // 100 + _extra_backlog(limit))
+
+    @classmethod
+    def forkless(cls, limit: int) -> MemoryBudget:
+        """Return the default budget of a server for which no routine work forks."""
+        if limit < _SMALL_LIMIT:
+            return cls(limit)
+        return cls(limit, limit * FORKLESS_PERCENT // 100 + _extra_backlog(limit))
+
+    @property
+    def has_forkless_share(self) -> bool:
+        """Return whether `maxmemory` is the larger default of `forkless`."""
+        return self._default_maxmemory < self.maxmemory == self.forkless(self.limit).maxmemory
+
+    @property
+    def is_default(self) -> bool:
+        """Return whether `maxmemory` is one of the two defaults, and so follows the limit."""
+        return self.maxmemory == self._default_maxmemory or self.has_forkless_share
 
     @property
     def maxmemory(self) -> int:
@@ -86,10 +106,10 @@ class MemoryBudget:
     def backlog(self) -> int:
         """Return the size of the replication backlog: a 64th of the limit, and at least Valkey's default.
 
-        It counts toward `maxmemory`, whose default and `crowded` value grow by the same amount. Within any other
+        It counts toward `maxmemory`, whose defaults and `crowded` value grow by the same amount. Within any other
         `maxmemory`, a larger backlog would evict keys, so it stays at Valkey's default.
         """
-        if self.maxmemory in (0, self._default_maxmemory, self.crowded(self.limit).maxmemory):
+        if self.is_default or self.maxmemory in (0, self.crowded(self.limit).maxmemory):
             return _MIN_BACKLOG + _extra_backlog(self.limit)
         return _MIN_BACKLOG
 
@@ -160,13 +180,17 @@ def _extra_backlog(limit: int) -> int:
     return max(0, limit // 64 - _MIN_BACKLOG)
 
 
-def limit_for(maxmemory: int) -> int:
+def limit_for(maxmemory: int, *, is_forkless: bool = False) -> int:
     """Return a limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this.
 
     The growth of the backlog does not count, because it holds no data.
     """
     limits = range(_LIMIT_STEP, maxmemory * 100 // SMALL_PERCENT + 2 * _LIMIT_STEP, _LIMIT_STEP)
-    return limits[bisect_left(limits, maxmemory, key=_default_share)]
+    limit = limits[bisect_left(limits, maxmemory, key=_default_share)]
+    if not is_forkless:
+        return limit
+    steps = math.ceil(maxmemory * 100 / FORKLESS_PERCENT / _LIMIT_STEP)
+    return min(limit, max(steps * _LIMIT_STEP, _SMALL_LIMIT))
 
 
 def limit_for_fork(resident: int, maxmemory: int, *, copied: float, buffered: float) -> int:
@@ -242,7 +266,8 @@ def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_
 
     A LimitRange, an admission webhook or an in-place resize can cause that. Each of `DIRECTIVES` is then at most its
     value in the `crowded` budget of `actual_limit`, which evicts the fewest keys, because nothing previews the change.
-    A higher limit changes nothing, because the other members may not have it.
+    A server that has the `forkless` share keeps that share. A higher limit changes nothing, because the other members
+    may not have it.
 
     Args:
         settings: Directives in the form that `CONFIG GET` returns.
@@ -252,7 +277,12 @@ def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_
     # Whole MiB only: a cgroup rounds its limit down to pages, and `pulumi up` must get the same result from the Pod.
     if actual_limit is None or (spec_limit is not None and actual_limit // MIB >= spec_limit // MIB):
         return dict(settings)
-    fitted = MemoryBudget.crowded(actual_limit // MIB * MIB).directives()
+    limit = actual_limit // MIB * MIB
+    budget = MemoryBudget.crowded(limit)
+    is_forkless = MemoryBudget(spec_limit or 0, int(settings.get(MAXMEMORY, 0))).has_forkless_share
+    if is_forkless and limit >= _SMALL_LIMIT:
+        budget = MemoryBudget.forkless(limit)
+    fitted = budget.directives()
     for name in fitted.keys() & settings.keys():
         lower = _lower_buffer_limits if name == OUTPUT_BUFFER_LIMIT else _lower
         fitted[name] = lower(settings[name], fitted[name])

@@ -18,6 +18,10 @@ ZONE_DIRECTIVE = "availability-zone"
 ZONE_MIN_VERSION: tuple[int, int] = (8, 1)
 #: The directive that an agent keeps at `no` while its server has never had the data.
 STALE_READS_DIRECTIVE = "replica-serve-stale-data"
+#: The directives, and the value of the second, with which Valkey 9.2 saves and syncs in a thread instead of a fork.
+FORKLESS_INFRASTRUCTURE = "forkless-infrastructure-enabled"
+FORKLESS_POLICY = "forkless-policy"
+PREFER_FORKLESS = "prefer-forkless"
 #: Directives of earlier versions that a server accepts and ignores, unless it still lists them in `CONFIG GET`.
 OBSOLETE_DIRECTIVES = (
     "dynamic-hz",
@@ -100,7 +104,8 @@ def is_partly_reported(name: str, value: str) -> bool:
 
 def _parse_events(value: str) -> object:
     flags = frozenset(value.replace("A", _ALL_EVENTS))
-    return flags - {"n"} if flags >= set(_ALL_EVENTS) else flags
+    # From Valkey 9.2 on, `A` also stands for `p`.
+    return flags - {"n", "p"} if flags >= set(_ALL_EVENTS) else flags
 
 
 def _parse_numbers(value: str) -> object:

@@ -156,7 +156,8 @@ class NodeView(ObservedServer):
         jobs: The running and finished atomic slot migrations. Empty before Valkey 9.0.
         other_databases: It holds keys outside database 0, which `cluster-databases` allows since Valkey 9.0.
         dataset_bytes: The approximate memory of the keys and values, or 0 if unknown.
-        writing_rdb: A child process is writing an RDB snapshot to disk, to a replica or to a backup.
+        writing_rdb: The server is writing an RDB snapshot to disk, to a replica or to a backup.
+        writing_rdb_in_thread: It does so without a fork.
         fresh: Its ID cannot be banned by a `CLUSTER FORGET`. Set by `NewNodeTracker`, never by a single observation.
         recently_unknown: Another node recently did not know it, so it may be forgotten again. Set by `NewNodeTracker`.
         client_address: The IP address and port in its own `CLUSTER NODES` entry, which are those that clients get.
@@ -183,6 +184,7 @@ class NodeView(ObservedServer):
     other_databases: bool = False
     dataset_bytes: int = 0
     writing_rdb: bool = False
+    writing_rdb_in_thread: bool = False
     fresh: bool = False
     recently_unknown: bool = False
     client_address: tuple[str, int] | None = None

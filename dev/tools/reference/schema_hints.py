@@ -215,7 +215,7 @@ GRAMMARS: Mapping[str, str] = {
     "latency-tracking-info-percentiles": r"(100|\d{1,2}(\.\d+)?)",
 }
 #: Server setting with a single structured value → the pattern of that value.
-WORDS: Mapping[str, str] = {"notify-keyspace-events": r"^[Ag$lshzxeKEtmdn]*$"}
+WORDS: Mapping[str, str] = {"notify-keyspace-events": r"^[Ag$lshzxeKEtmdnp]*$"}
 #: Server setting whose accepted range is narrower than the server's → (minimum, maximum).
 NARROWER: Mapping[str, tuple[int, int]] = {"cluster-node-timeout": NODE_TIMEOUT_MS, **NARROWER_RANGES}
 #: Defaults of the settings that require a restart, which `server_settings.DEFAULTS` does not include.
@@ -224,6 +224,8 @@ START_DEFAULTS: Mapping[str, str] = {
     "cluster-databases": "1",
     "databases": "16",
     "disable-thp": "yes",
+    "forkless-infrastructure-enabled": "yes",
+    "forkless-policy": "prefer-forkless",
     "mptcp": "no",
     "rdbchecksum": "yes",
     "repl-mptcp": "no",

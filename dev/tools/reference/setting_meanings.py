@@ -103,6 +103,8 @@ _MEANINGS: Mapping[str, str] = {
         "writes instead of the primary"
     ),
     "extended-redis-compatibility": "Whether the server identifies itself as Redis, for clients that require it",
+    "forkless-infrastructure-enabled": "Whether each key has the metadata that forkless saves need",
+    "forkless-policy": "Whether saves and full syncs run in a thread where they can, or always fork",
     "hash-max-listpack-entries": "Maximum number of fields of a hash in the compact listpack encoding",
     "hash-max-listpack-value": "Maximum field or value length of a hash in the compact listpack encoding, in bytes",
     "hash-seed": "String that keeps the `SCAN` order stable across restarts and failovers; empty for a random seed",
@@ -110,6 +112,9 @@ _MEANINGS: Mapping[str, str] = {
     "hll-sparse-max-bytes": (
         "Maximum size of a HyperLogLog in the sparse encoding, which trades CPU for memory, in bytes"
     ),
+    "hotkeys-sampling-percentage": "Share of the accesses that `HOTKEYS` counts, in percent",
+    "hotkeys-top-k": "Number of keys that `HOTKEYS` tracks. 0 turns the tracking off",
+    "hotkeys-window-seconds": "Period over which `HOTKEYS` counts accesses, in seconds",
     "hz": "Frequency of background tasks such as key expiration, 1 to 500 times per second",
     "ignore-warnings": "Space-separated names of warnings that do not prevent the server from starting",
     "io-threads": "Number of threads that read requests and write replies; 1 uses only the main thread",
@@ -137,6 +142,7 @@ _MEANINGS: Mapping[str, str] = {
     "max-new-connections-per-cycle": "Maximum number of connections accepted per event loop cycle",
     "max-new-tls-connections-per-cycle": "Maximum number of TLS connections accepted per event loop cycle",
     "maxclients": "Maximum number of connected clients",
+    "maxclients-reserved": "Number of `maxclients` connections that only clients from `priority-subnets` may use",
     "maxmemory": (
         "Memory use at which `maxmemory-policy` applies, in bytes; 0 for no limit. Defaults to a share of the memory "
         "limit"
@@ -151,6 +157,7 @@ _MEANINGS: Mapping[str, str] = {
         "makes writes fail"
     ),
     "maxmemory-samples": "Number of keys sampled per eviction. Higher values are more accurate and use more CPU",
+    "maxmemory-scripts": "Memory for cached `EVAL` scripts, above which the least recently used are removed",
     "min-replicas-max-lag": "Maximum lag of a replica that counts toward `min-replicas-to-write`, in seconds",
     "min-replicas-to-write": (
         "Number of connected replicas that a primary requires to accept writes; 0 disables the check"
@@ -165,6 +172,10 @@ _MEANINGS: Mapping[str, str] = {
         "channels; empty for none"
     ),
     "prefetch-batch-max-size": "Maximum number of commands whose keys are prefetched into the CPU cache; 0 disables it",
+    "priority-preemptive-poll-interval-us": (
+        "Interval at which a busy server polls its priority connections, in microseconds"
+    ),
+    "priority-subnets": "Address ranges, in CIDR notation, whose clients have priority",
     "proc-title-template": "Template of the process title that `ps` shows",
     "propagation-error-behavior": "Whether the server continues or exits when a command from its primary or AOF fails",
     "proto-max-bulk-len": "Maximum size of a single key or value in a request, in bytes",
@@ -175,6 +186,7 @@ _MEANINGS: Mapping[str, str] = {
     "repl-backlog-size": (
         "Size of the replication backlog, which lets a reconnecting replica avoid a full sync, in bytes"
     ),
+    "repl-compression": "Compression of the replication stream. With it, a full sync forks",
     "repl-disable-tcp-nodelay": "Whether replication uses fewer, larger packets at the cost of latency",
     "repl-diskless-sync-max-replicas": (
         "Number of waiting replicas that ends the delay before a diskless sync. It has no effect here, because the "
@@ -182,6 +194,7 @@ _MEANINGS: Mapping[str, str] = {
     ),
     "repl-mptcp": "Whether replicas use Multipath TCP to connect to a primary that has `mptcp` enabled",
     "repl-ping-replica-period": "Interval at which a primary pings its replicas, in seconds",
+    "repl-throttling-enabled": "Whether a primary slows all writes down for a replica that falls behind",
     "repl-timeout": "Time after which an unresponsive replication link is closed, in seconds",
     "replica-announced": "Whether Sentinel reports the replica to clients",
     "replica-ignore-maxmemory": "Whether replicas leave eviction to their primary",
@@ -208,6 +221,7 @@ _MEANINGS: Mapping[str, str] = {
     "timeout": "Idle time after which a client is disconnected, in seconds; 0 disables it",
     "tls-ciphers": "Ciphers for TLS 1.2 and earlier, in OpenSSL format",
     "tls-ciphersuites": "Cipher suites for TLS 1.3, in OpenSSL format",
+    "tls-groups": "Enabled groups for the TLS key exchange",
     "tls-prefer-server-ciphers": "Whether the server's cipher order takes precedence over the client's",
     "tls-protocols": "Enabled TLS versions",
     "tls-session-cache-size": "Maximum number of cached TLS sessions; 0 for no limit",
@@ -270,7 +284,9 @@ _EXAMPLES: Mapping[str, Any] = {
     "timeout": 300,
     "tls-ciphers": "ECDHE-ECDSA-AES256-GCM-SHA384:ECDHE-RSA-AES256-GCM-SHA384",
     "tls-ciphersuites": "TLS_AES_256_GCM_SHA384",
+    "tls-groups": "X25519",
     "tls-protocols": "TLSv1.3",
+    "priority-subnets": "10.0.0.0/24",
 }
 
 #: Setting → description.

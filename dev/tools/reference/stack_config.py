@@ -232,6 +232,11 @@ def defaults() -> Iterator[str]:
                 "8mb, in clusters on Valkey 9.0 and later",
                 "With a lower value, slot migrations rarely complete under heavy writes.",
             ),
+            (
+                "`forkless-infrastructure-enabled`, `forkless-policy`",
+                "yes and prefer-forkless, from Valkey 9.2.2 on",
+                "Saves and full syncs copy no pages.",
+            ),
             ("`hash-seed`", "A generated secret, on Valkey 9.1 and later", "A `SCAN` survives a change of primary."),
             (
                 "`appendonly`",

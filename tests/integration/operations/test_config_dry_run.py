@@ -23,6 +23,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.dry_runs import GOOD, dry_run
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
 from valkey_components import ClusterArgs
+from valkey_components.config import render
 from valkey_components.config.render import settings_input, start_input
 from valkeyctl.dataplane.directives.catalog import SETTINGS
 from valkeyctl.dataplane.model import Member
@@ -76,7 +77,7 @@ def test_directives_with_side_effects_skip_live_dry_run(fake: FakeApi, servers: 
 
 
 def test_server_of_another_minor_version_is_not_used(fake: FakeApi, servers: Fleet) -> None:
-    update_settings(fake, "9.2", {"hz": "50", "locale-collate": "xx_NOWHERE"})
+    update_settings(fake, "9.3", {"hz": "50", "locale-collate": "xx_NOWHERE"})
 
 
 @pytest.mark.parametrize(
@@ -91,15 +92,15 @@ def test_server_of_another_minor_version_is_not_used(fake: FakeApi, servers: Fle
 def test_newer_server_judges_what_the_catalog_lacks(
     fake: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, config: dict[str, str], refusal: str
 ) -> None:
-    monkeypatch.delitem(SETTINGS["9.1"], "lazyfree-lazy-expire")
-    monkeypatch.setitem(SETTINGS["9.1"], "log-format", "enum legacy")
-    node, args = (
-        DryRunNode(fake, real_server("9.1", tmp_path)),
-        ClusterArgs(persistence=False, version="9.2.2", config=config),
-    )
+    monkeypatch.delitem(SETTINGS["9.2"], "lazyfree-lazy-expire")
+    monkeypatch.setitem(SETTINGS["9.2"], "log-format", "enum legacy")
+    # The real server lacks the forkless directives, which the default of a newer version would set.
+    monkeypatch.setattr(render, "forkless_defaults", lambda *_: {})
+    node = DryRunNode(fake, real_server(NEWEST, tmp_path))
+    args = ClusterArgs(persistence=False, version="9.3.2", config=config)
     with pytest.raises(ConfigRejectedError, match=refusal) if refusal else nullcontext():
         PreflightProvider().create(
-            {**props(fake, "9.2", settings_input(args)["live"]), "start": encode(start_input(args))}
+            {**props(fake, "9.3", settings_input(args)["live"]), "start": encode(start_input(args))}
         )
     assert any("configmaps" in path for path in fake.objects) is not bool(refusal), "a refusal precedes all writes"
     assert len(node.jobs) == 1

@@ -25,6 +25,7 @@ from valkeyctl.backup.creation.create import BackupRun
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Creator, Manifest, read_manifest
+from valkeyctl.backup.names import ViaFile
 from valkeyctl.backup.report import Record, RecordType, Reporter, parse_record
 from valkeyctl.backup.scratch import CONFIG_FILE, ENVIRONMENT, server_config
 from valkeyctl.backup.storage import DirectoryStorage
@@ -236,11 +237,15 @@ def endpoints_of(members: Sequence[Server], port: int = PORT) -> dict[Member, En
     }
 
 
-def store_backup(servers: Servers, directory: Path, name: str = BACKUP, **encoding: str) -> Manifest:
+def store_backup(
+    servers: Servers, directory: Path, name: str = BACKUP, via_file: ViaFile = ViaFile.NONE, **encoding: str
+) -> Manifest:
     """Back up the primaries as the product does, and rename the backup to `name`."""
     access = sources.Servers(lambda: endpoints_of(servers.primaries), lambda: Credentials(password=PASSWORD))
     storage = DirectoryStorage(directory)
-    manifest = BackupRun(access, storage, Reporter(io.StringIO()), CREATOR, "cluster", encoding).run()
+    manifest = BackupRun(
+        access, storage, Reporter(io.StringIO()), CREATOR, "cluster", encoding, via_file=via_file
+    ).run()
     (directory / manifest.name).rename(directory / name)
     return read_manifest(storage, name)
 

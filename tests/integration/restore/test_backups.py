@@ -207,11 +207,11 @@ def test_unreadable_rdb_file_is_reported_with_its_reason_and_discards_nothing(
     assert len(origin.contents()) == FILLED
 
 
-@pytest.mark.parametrize(("check", "reason"), [("strict", "RDB format version 81"), ("relaxed", "Unknown type")])
+@pytest.mark.parametrize(("check", "reason"), [("strict", "RDB format version 99"), ("relaxed", "Unknown type")])
 def test_type_of_a_newer_version_is_refused(pod: JobPod, target: Servers, check: str, reason: str) -> None:
-    """The file has a string and a path hash of Valkey 9.2, and no checksum."""
-    keys = b"\x00\x01a\x01b" + b"\x17\x01k\x01\x01p\x01\x01f\x01v"
-    (pod.storage / "dump.rdb").write_bytes(b"VALKEY081\xfe\x00" + keys + b"\xff" + bytes(8))
+    """The file has a string, a type that no version has yet, and no checksum."""
+    keys = b"\x00\x01a\x01b" + b"\x1f\x01k\x01\x01p\x01\x01f\x01v"
+    (pod.storage / "dump.rdb").write_bytes(b"VALKEY099\xfe\x00" + keys + b"\xff" + bytes(8))
     with scratch_server(config={"rdb-version-check": check}) as scratch:
         outcome = pod.run("restore", "--rdb", "dump.rdb", into=target, scratch=scratch)
     assert (outcome.code, target.contents()) == (EXIT_PERMANENT, {})

@@ -10,11 +10,11 @@ from unittest.mock import ANY, MagicMock, Mock
 import pytest
 
 from valkeyctl.agent.files import AppliedConfig
-from valkeyctl.agent.memory import clients, fragmentation
+from valkeyctl.agent.memory import fragmentation, sockets
 from valkeyctl.agent.memory.backoff import FORGET_USER_S, Backoff, plan_backoff
 from valkeyctl.agent.memory.guard import MemoryGuard
 from valkeyctl.agent.memory.reading import Reading, Replica, Usage, Volume
-from valkeyctl.agent.memory.rules import Cause, End, EndReason, Pause, Rewrite, Run, decide
+from valkeyctl.agent.memory.rules import Cancel, Cause, End, EndReason, Pause, Rewrite, Run, decide
 from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S, Fork, State, observe
 from valkeyctl.agent.source.session import FULL_SYNC_RETRY_S
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
@@ -101,6 +101,41 @@ def test_writes_wait_for_any_fork_that_ends_within_the_bound(case: str) -> None:
 def test_slow_fork_that_keeps_restarting_gets_one_short_wait_a_minute(case: str) -> None:
     pauses = simulate(Forker(FORKS[case], fork_s=100), seconds=120)
     assert pauses == [PROGRESS_S, PROGRESS_S]
+
+
+def forkless(used_mib: int, queued_mib: int, *, is_stalled: bool = False, **fields: object) -> Reading:
+    """Return a reading during a forkless sync that has yet to send this many MiB of writes."""
+    fields = {"rdb_current_bgsave_type": "forkless", "mem_not_counted_for_evict": queued_mib * MIB, **fields}
+    return replace(
+        reading(used_mib, replica(buffered_mib=queued_mib), rdb_bgsave_in_progress=1, **fields), is_stalled=is_stalled
+    )
+
+
+@pytest.mark.parametrize(
+    ("current", "action"),
+    [
+        (forkless(230, 1), Run()),
+        (forkless(200, 10), Run()),
+        (forkless(230, 10, forkless_estimated_seconds_remaining=5), Pause(Cause.FULL_SYNC, ANY)),
+        (forkless(230, 10, forkless_estimated_seconds_remaining=60), End(EndReason.TOO_SLOW, ANY)),
+        (forkless(100, 0, blocked_clients=3), Run()),
+        (forkless(100, 0, is_stalled=True), Run()),
+        (forkless(100, 0, is_stalled=True, blocked_clients=1), Cancel()),
+        (forkless(100, 10, is_stalled=True), Cancel()),
+    ],
+    ids=["full", "room", "nearly done", "slow", "BLPOP", "harmless stall", "blocked writer", "growing queue"],
+)
+def test_forkless_sync_is_left_alone_until_it_does_harm(current: Reading, action: object) -> None:
+    assert decide(current, State()) == action
+
+
+def test_stalled_sync_is_cancelled_once() -> None:
+    first, later, next_sync = (
+        forkless(100, 0, is_stalled=True, blocked_clients=1, rdb_current_bgsave_time_sec=age) for age in (5, 6, 2)
+    )
+    state = observe(State(is_cancelled=True), first, later)
+    assert decide(later, state) == Run()
+    assert decide(next_sync, observe(state, later, next_sync)) == Cancel()
 
 
 def test_slow_fork_gets_no_wait_once_its_speed_is_known() -> None:
@@ -267,9 +302,9 @@ def test_peer_that_reads_nothing_is_named_as_the_server_names_it(host: str) -> N
         listener.accept()[0] as server,
     ):
         peer, deadline = str(Address(*client.getsockname()[:2])), time.monotonic() + 30
-        assert peer not in dict(clients.unread_bytes(0))
+        assert peer not in dict(sockets.unread_bytes(0))
         sent = server.send(bytes(32 * MIB), socket.MSG_DONTWAIT)
-        while peer not in (unread := dict(clients.unread_bytes(0))) and time.monotonic() < deadline:
+        while peer not in (unread := dict(sockets.unread_bytes(0))) and time.monotonic() < deadline:
             time.sleep(0.05)
         assert 0 < unread[peer] < sent
 

@@ -12,7 +12,13 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, fit_to_limit
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.check.memory import Measurement, MemorySpec, describe_unwanted_eviction, evaluate
+from valkeyctl.operations.check.memory import (
+    Measurement,
+    MemorySpec,
+    describe_eviction_for_forks,
+    describe_unwanted_eviction,
+    evaluate,
+)
 from valkeyctl.operations.observe.limits import PodLimits, limits_of, settings_by_shard
 from valkeyctl.operations.steps.memory.stall import WriteLoad, describe_stall
 
@@ -88,6 +94,38 @@ def test_only_a_cache_evicts_without_consent(
         measured = Measurement(1, {MEMBER: replace(SERVER, policy=before, used=used, expiring=900)})
     eviction = describe_unwanted_eviction(replace(HIGHER, policy=before), replace(memory, policy=after), measured)
     assert fact in eviction if fact else not eviction
+
+
+FORKLESS = MemorySpec(1024 * MIB, MemoryBudget.forkless(1024 * MIB).maxmemory, "allkeys-lru")
+FORKING = replace(FORKLESS, maxmemory=MemoryBudget(1024 * MIB).maxmemory)
+
+
+@pytest.mark.parametrize(
+    ("new", "used", "needs_consent"),
+    [
+        (FORKING, 800 * MB, True),
+        (FORKING, None, True),
+        (FORKING, 400 * MB, False),
+        (replace(FORKING, maxmemory=500 * MB), 800 * MB, False),
+        (MemorySpec(1600 * MIB, MemoryBudget(1600 * MIB).maxmemory, "allkeys-lru"), 800 * MB, False),
+    ],
+    ids=["full", "unknown", "fits", "explicit maxmemory", "the suggested limit"],
+)
+def test_even_a_cache_needs_consent_to_evict_for_forks(
+    new: MemorySpec, used: int | None, *, needs_consent: bool
+) -> None:
+    measured = Measurement(problem="no server of s0 responds")
+    if used is not None:
+        server = replace(SERVER, limit=FORKLESS.maxmemory, policy="allkeys-lru", used=used)
+        measured = Measurement(1, {MEMBER: server})
+    eviction = describe_eviction_for_forks(FORKLESS, new, measured)
+    assert "a limit of 1600Mi" in eviction if needs_consent else not eviction
+
+
+def test_store_that_holds_more_than_the_forking_share_is_refused() -> None:
+    with pytest.raises(ChangeRefusedError, match="does not fit") as raised:
+        preview(replace(FORKING, policy="noeviction"), replace(SERVER, limit=FORKLESS.maxmemory, used=800 * MB))
+    assert "config.maxmemory" not in raised.value.remedy
 
 
 def test_data_that_fits_needs_no_line() -> None:

@@ -181,7 +181,8 @@ GOOD: list[Any] = [
     {"shards": 2, "allowFewShards": True, "replicas": 0, "slots": {"0": "0-99", "1": "100-16383"}},
     {"resources": {"requests": {"cpu": 0.5, "memory": "1e8"}, "limits": {"cpu": 2, "memory": 134217728}}},
     {"image": "mirror.example:5000/team/valkey:9.1.2-alpine3.22"},
-    {"version": "9.2", "config": {"forkless-policy": "prefer-forkless", "loglevel": "trace"}},
+    {"version": "9.2", "config": {"forkless-policy": "require-fork"}},
+    {"version": "9.3", "config": {"future-policy": "prefer-future", "loglevel": "trace"}},
     {"image": "mirror.example/valkey:9.10.1-alpine", "config": {"forkless-policy": "prefer-forkless"}},
     {"architecture": "failover", "version": "10.0.1"},
     {"image": "valkey/valkey@sha256:" + "0" * 64, "config": {"maxmemory-clients": "5%", "log-format": "JSON"}},
@@ -231,9 +232,9 @@ def accepted(instance: Any, defaults: Any) -> bool:
     return not problems
 
 
-@pytest.mark.parametrize(("version", "valid"), [("9.2.2", True), ("9.1.10", False), ("8.1", False)])
+@pytest.mark.parametrize(("version", "valid"), [("9.3.2", True), ("9.1.10", False), ("8.1", False)])
 def test_newer_version_and_its_setting_may_each_be_a_default(version: str, *, valid: bool) -> None:
-    parts = [{"version": version}, {"config": {"forkless-policy": "prefer-forkless"}}]
+    parts = [{"version": version}, {"config": {"future-policy": "prefer-future"}}]
     assert accepted(*parts) is accepted(*reversed(parts)) is valid
 
 

@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.backup import scratch
 from valkeyctl.backup.dataset import encoding_settings
-from valkeyctl.backup.names import JOB_NAME_VARIABLE, RECORD_VARIABLE, SHRINK_VARIABLE, storage_url
+from valkeyctl.backup.names import (
+    JOB_NAME_VARIABLE,
+    RECORD_VARIABLE,
+    SHRINK_VARIABLE,
+    VIA_FILE_VARIABLE,
+    ViaFile,
+    storage_url,
+)
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, SERVICES, URL_VARIABLE, VOLUME_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP, RESTORE
@@ -40,7 +47,7 @@ from valkeyctl.operations.inputs.retention import FLAGS, RetentionInputs
 from ...args.jobs.backup import Backup, Destination, JobSettings, Pvc
 from ...args.jobs.schedule import mean_interval_s, shortest_interval_s
 from ...args.pod import PodCustomization, inherited_value
-from ...config.render import Settings, modules_input, settings_input
+from ...config.render import Settings, exceeds_forking_share, modules_input, settings_input
 from ..metadata import Identity
 from ..network import tls
 from ..pod.code import INSTALLER_MOUNTS, job_code
@@ -132,7 +139,10 @@ def backup_cron_job_spec(identity: Identity, spec: Settings, backup: Backup) -> 
     """Return the spec of the CronJob that takes backups."""
     args = ["create", *_retention_rules(backup).arguments, f"--timeout={backup.timeout_s}"]
     job_name = from_field(JOB_NAME_VARIABLE, f"metadata.labels['{JOB_NAME_LABEL}']")
-    added = Part(env=[*_variables({SHRINK_VARIABLE: str(backup.max_shrink_percent)}), job_name])
+    variables = {SHRINK_VARIABLE: str(backup.max_shrink_percent)}
+    if exceeds_forking_share(spec):
+        variables[VIA_FILE_VARIABLE] = (ViaFile.ALL if spec.persistence else ViaFile.REPLICAS).value
+    added = Part(env=[*_variables(variables), job_name])
     pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination, added=added)
     return _scheduled(pod, backup, backup.cron_schedule)
 

@@ -6,9 +6,16 @@ from dataclasses import dataclass, field
 
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.info import listed_replicas
-from valkeyctl.dataplane.memory_budget import DIRECTIVES, LOAN_DIRECTIVES, MAXMEMORY
+from valkeyctl.dataplane.memory_budget import DIRECTIVES, LOAN_DIRECTIVES, MAXMEMORY, OUTPUT_BUFFER_LIMIT, MemoryBudget
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.settings import changed_settings, is_partly_reported, parse_config_get, read_directives
+from valkeyctl.dataplane.settings import (
+    FORKLESS_POLICY,
+    PREFER_FORKLESS,
+    changed_settings,
+    is_partly_reported,
+    parse_config_get,
+    read_directives,
+)
 
 MIN_REPLICAS = "min-replicas-to-write"
 
@@ -47,6 +54,16 @@ def unsupported_directives(version: str, newer: Mapping[str, str]) -> set[str]:
     return set(next((names for minor, names in versions if version and minor >= _minor_version(version)), "").split())
 
 
+def forks_until_replaced(base: str, new_base: str) -> bool:
+    """Return whether only a new Pod saves and syncs without a fork, given the two files `files.BASE`. Pure."""
+
+    def is_forkless(text: str) -> bool:
+        directives = read_directives(text)
+        return directives.get(FORKLESS_POLICY) == PREFER_FORKLESS and "loadmodule" not in directives
+
+    return is_forkless(new_base) and not is_forkless(base)
+
+
 def _minor_version(version: str) -> tuple[int, ...]:
     return tuple(int(part) for part in version.split(".")[:2])
 
@@ -81,7 +98,8 @@ def desired_config(
         memory_limit: The server's memory limit in bytes, from this Pod's template or last resize, or None.
         new_memory_limit: The memory limit of a new Pod. If it is larger, directives that need more memory are
             postponed.
-        unsupported: The directives to postpone until the Pod has another version of the server.
+        unsupported: The directives to postpone until the Pod has another version of the server. `maxmemory` stands
+            for a server that still forks, and only its increase to the forkless share is postponed.
         in_sync: The result of `count_in_sync_replicas`. An increase of `min-replicas-to-write` is postponed until
             enough replicas are in sync, because the primary would refuse all writes meanwhile.
         awaits_volume: Whether only a new Pod has a PVC. Otherwise every member would fork at once, and fill the disk of
@@ -95,7 +113,7 @@ def desired_config(
     postponed = {
         name: f"this server's version does not support {value!r}; it applies in a Pod whose version does"
         for name, value in desired.items()
-        if name in unsupported
+        if name in unsupported and name not in DIRECTIVES
     }
     for name in ("appendonly", "save") if awaits_volume else ():
         if desired.get(name) != before.get(name):
@@ -113,6 +131,9 @@ def desired_config(
         if limit_grows:
             reason = "it is sized for the new memory limit; it applies when the Pod is resized or replaced"
             postponed |= {name: reason for name in DIRECTIVES if name != MAXMEMORY and name in desired}
+    if MAXMEMORY in unsupported and _rises_to_forkless_share(before, maxmemory, new_memory_limit):
+        reason = "it leaves no room for a fork; it applies when the Pod is replaced"
+        postponed |= dict.fromkeys((MAXMEMORY, OUTPUT_BUFFER_LIMIT), reason)
     min_replicas = desired.get(MIN_REPLICAS, "")
     awaited = 0
     if min_replicas.isdigit() and int(min_replicas) > max(in_sync, int(before.get(MIN_REPLICAS, "0"))):
@@ -125,6 +146,12 @@ def desired_config(
         settings |= {name: before[name] for name in postponed if name in before}
         text = _with_previous_values(text, applied, postponed)
     return DesiredConfig(settings, text, postponed, without_default, awaited)
+
+
+def _rises_to_forkless_share(before: Mapping[str, str], maxmemory: str, limit: int) -> bool:
+    if not maxmemory.isdigit() or not MemoryBudget(limit, int(maxmemory)).has_forkless_share:
+        return False
+    return 0 < int(before.get(MAXMEMORY, "0")) < int(maxmemory)
 
 
 def _with_previous_values(text: str, applied: str, names: Collection[str]) -> str:

@@ -23,6 +23,7 @@ from valkeyctl.agent.config.live import (
     config_set,
     count_in_sync_replicas,
     desired_config,
+    forks_until_replaced,
     listed_settings,
     unsupported_directives,
     version_of,
@@ -31,13 +32,14 @@ from valkeyctl.agent.config.overrides import OverrideSync
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.config.watches import Watches
-from valkeyctl.agent.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig
+from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig
 from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, replication_info
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
 from valkeyctl.dataplane.directives.eviction import EVICTION_DIRECTIVES
+from valkeyctl.dataplane.memory_budget import MAXMEMORY
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.dataplane.settings import changed_settings, read_directives
 from valkeyctl.kube.api.client import Api
@@ -268,6 +270,8 @@ class ConfigSync:
         new_memory_limit = int(data.get(MEMORY) or 0)
         settings = read_directives(data[LIVE])
         too_new = unsupported_directives(version_of(link), _parse_string_map(data.get(NEWER, "")))
+        if forks_until_replaced(self._applied.base, data.get(BASE, "")):
+            too_new.add(MAXMEMORY)
         desired = desired_config(
             data[LIVE],
             self._applied.live,

@@ -1,24 +1,17 @@
 """The memory of clients: the loan of what the data does not use, and socket buffers, which no directive counts."""
 
-import re
-from array import array
 from collections.abc import Iterator
-from ipaddress import ip_address
-from pathlib import Path
 
 from valkeyctl.agent.memory.reading import Reading
+from valkeyctl.agent.memory.sockets import TICKS_PER_S, unread_bytes
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MemoryBudget, with_loan, without_loan
-from valkeyctl.dataplane.model import Address
 
 _DISCONNECTIONS = {
     "evicted_clients": "all client buffers together exceeded `maxmemory-clients`, or too much was queued in a pause",
     "client_output_buffer_limit_disconnections": "unread replies or replication exceeded `client-output-buffer-limit`",
     "client_query_buffer_limit_disconnections": "a request exceeded `client-query-buffer-limit`",
 }
-_ESTABLISHED = "01"
-_PROBE_TIMER = "04"
-_TICKS_PER_S = 100
 
 
 def bound_buffers(link: ServerConnection, reading: Reading, last: Reading) -> Iterator[str]:
@@ -50,27 +43,8 @@ def _disconnect_blocked_readers(link: ServerConnection, reading: Reading) -> boo
     tolerated = budget.reserve // 4 if reading.is_near_limit else budget.client_buffers
     if reading.usage.sockets < tolerated:
         return False
-    unread = dict(unread_bytes(0 if reading.is_near_limit else _TICKS_PER_S))
+    unread = dict(unread_bytes(0 if reading.is_near_limit else TICKS_PER_S))
     if sum(unread.values()) <= budget.reserve // 8:
         return False
     kills = [("CLIENT", "KILL", "TYPE", kind, "ADDR", peer) for peer in unread for kind in ("pubsub", "normal")]
     return 1 in link.execute(*kills)
-
-
-def unread_bytes(min_probe_ticks: int) -> Iterator[tuple[str, int]]:
-    """Yield the Pod's TCP peers whose window is closed, with the bytes that wait. The time between probes doubles."""
-    for table in Path("/proc/net").glob("tcp*"):
-        for row in table.read_text().splitlines()[1:]:
-            peer, state, queues, timer = row.split()[2:6]
-            timer_kind, ticks = timer.split(":")
-            is_window_closed = state == _ESTABLISHED and timer_kind == _PROBE_TIMER
-            if is_window_closed and int(ticks, 16) >= min_probe_ticks:
-                send_queue = queues.partition(":")[0]
-                yield str(_parse_address(peer)), int(send_queue, 16)
-
-
-def _parse_address(text: str) -> Address:
-    """Parse an address of `/proc/net/tcp`, which consists of 32-bit words in the machine's byte order."""
-    host, port = text.split(":")
-    words = array("I", [int(word, 16) for word in re.findall(".{8}", host)])
-    return Address(str(ip_address(words.tobytes())), int(port, 16))

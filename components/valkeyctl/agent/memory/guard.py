@@ -12,7 +12,7 @@ from valkeyctl.agent.memory import clients
 from valkeyctl.agent.memory.backoff import Backoff, plan_backoff
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
 from valkeyctl.agent.memory.reading import Reading, Replica, Usage, read_usage
-from valkeyctl.agent.memory.rules import Action, Cause, End, EndReason, Pause, Rewrite, decide
+from valkeyctl.agent.memory.rules import Action, Cancel, Cause, End, EndReason, Pause, Rewrite, decide
 from valkeyctl.agent.memory.state import State, observe
 from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError
 from valkeyctl.agent.threads import Worker
@@ -110,6 +110,8 @@ class MemoryGuard:
             return
         if isinstance(action, End):
             self._end(action, reading)
+        elif isinstance(action, Cancel):
+            self._cancel()
         elif isinstance(action, Rewrite):
             self._local.log.warning(
                 SOURCE, "starting an AOF rewrite: the last one failed, and persistence depends on it"
@@ -129,6 +131,15 @@ class MemoryGuard:
             self._reported_child = reading.usage.child
         self._report_end(reading, action.reason)
         self._state = self._state.after_giving_up()
+
+    def _cancel(self) -> None:
+        self._connection.open().execute(("BGSAVE", "CANCEL"))
+        self._state = replace(self._state.after_giving_up(), is_cancelled=True)
+        counters.CHILDREN_ENDED.inc()
+        self._events.warn(
+            MemoryEvent.CHILD_ENDED,
+            "ended a forkless full sync: its replica had stopped receiving, which blocks writes and uses up memory",
+        )
 
     def _disconnect(self, replicas: tuple[Replica, ...]) -> None:
         for replica in replicas:
@@ -166,7 +177,8 @@ class MemoryGuard:
         buffered = max((replica.buffered for replica in reading.syncing), default=0)
         resident = reading.memory.resident - buffered
         maxmemory = reading.memory.limit
-        needed = limit_for_fork(resident, maxmemory, copied=resident, buffered=buffered / progress)
+        copied = 0 if reading.is_forkless_saving else resident
+        needed = limit_for_fork(resident, maxmemory, copied=copied, buffered=buffered / progress)
         needed = max(needed, reading.usage.limit + 64 * MIB)
         self._events.warn(
             MemoryEvent.CHILD_ENDED,
@@ -179,7 +191,7 @@ class MemoryGuard:
         return self._state.is_pausing or (self._last is not None and self._last.is_held)
 
     def _is_busy(self, usage: Usage) -> bool:
-        is_syncing = self._last is not None and bool(self._last.syncing)
+        is_syncing = self._last is not None and (bool(self._last.syncing) or self._last.is_forkless_saving)
         return bool(usage.child or self._cap.cap) or is_syncing or self._is_holding()
 
     def _is_small(self, usage: Usage) -> bool:

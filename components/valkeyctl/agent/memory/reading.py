@@ -10,13 +10,17 @@ from pathlib import Path
 
 from valkeyctl.agent.config.live import config_get
 from valkeyctl.agent.ipc import exchange_line
+from valkeyctl.agent.memory.sockets import has_silent_peer
 from valkeyctl.agent.server.client import Reply, ServerConnection, info_fields, string_reply
 from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.dataplane.copies import Copy, is_good
-from valkeyctl.dataplane.info import Memory, parse_client_list, parse_memory
+from valkeyctl.dataplane.info import FORKLESS_FIELD, Memory, parse_client_list, parse_memory
 from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MIB, SYNC_DELAY, MemoryBudget
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.replication.model import is_relay
+
+STALL_MS = 2000
+"""The time after which a forkless sync that sends nothing is stalled. Writes to its queued keys wait that long."""
 
 
 @dataclass(frozen=True)
@@ -119,6 +123,7 @@ class Reading:
     Attributes:
         at: The monotonic time of the reading.
         is_held: A pause blocks the stream that the server replicates.
+        is_stalled: The thread of a forkless sync has been stuck for `STALL_MS`, because a receiver accepts nothing.
     """
 
     at: float
@@ -128,6 +133,7 @@ class Reading:
     replicas: tuple[Replica, ...] = ()
     volume: Volume = Volume()
     is_held: bool = False
+    is_stalled: bool = False
 
     @classmethod
     def query(cls, link: ServerConnection, usage: Usage, data: Path) -> Reading:
@@ -139,6 +145,11 @@ class Reading:
         )
         fields = info_fields(info)
         config = config_get(link, (SYNC_DELAY, *LOAN_DIRECTIVES))
+        is_stalled = False
+        if fields.get(FORKLESS_FIELD) == "forkless":
+            fields |= info_fields(link.execute(("INFO", "clients", "debug"))[0])
+            # A large key also takes long, but its receiver keeps reading.
+            is_stalled = int(fields["forkless_current_item_ms"]) >= STALL_MS and has_silent_peer()
         has_files = fields["aof_enabled"] == "1" or usage.child
         volume = Volume.read(data, usage.child) if has_files else Volume()
         return cls(
@@ -149,6 +160,7 @@ class Reading:
             replicas=_parse_replicas(replicas),
             volume=volume,
             is_held=any("b" in upstream["flags"] for upstream in parse_client_list(string_reply(upstreams))),
+            is_stalled=is_stalled,
         )
 
     def __getitem__(self, field: str) -> int:
@@ -168,6 +180,11 @@ class Reading:
     def is_primary(self) -> bool:
         """Return whether the local server is a primary."""
         return self.info.get("role") == "master"
+
+    @property
+    def is_forkless_saving(self) -> bool:
+        """Return whether a thread of the server writes an RDB, to a file or to replicas."""
+        return self.info.get(FORKLESS_FIELD) == "forkless"
 
     @property
     def is_near_limit(self) -> bool:

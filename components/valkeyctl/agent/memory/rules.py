@@ -3,6 +3,8 @@
 Near the limit, writes wait for a fork or a full sync that will end within `MAX_WAIT_S`. Any other is ended and
 reported. After a wait that did not help, writes do not wait again for `RETRY_S`. They never wait for an outside
 replica, such as a standby, whose last sync failed.
+
+A forkless sync copies no pages, but blocks each write to a key that it has queued. One that stalls is cancelled.
 """
 
 from dataclasses import dataclass
@@ -66,7 +68,12 @@ class Rewrite:
     """Start an AOF rewrite, without waiting for the end of Valkey's backoff."""
 
 
-Action = Run | Pause | End | Rewrite
+@dataclass(frozen=True)
+class Cancel:
+    """Cancel a forkless sync. Disconnecting its replica would not wake the thread, which keeps its keys locked."""
+
+
+Action = Run | Pause | End | Rewrite | Cancel
 
 
 @dataclass(frozen=True)
@@ -85,6 +92,8 @@ def decide(reading: Reading, state: State, *, is_fragmenting: bool = False) -> A
     """Return the action for a reading. `is_fragmenting` means that pages grow faster than `maxmemory` is lowered."""
     if _is_outgrown_by_source(reading):
         return Pause(Cause.SOURCE, RENEWED_S)  # A standby has no clients that write, so no bound applies.
+    if reading.is_stalled and not state.is_cancelled and (reading["blocked_clients"] or _is_queue_large(reading)):
+        return Cancel()
     work = _growing_child(reading, state) or _growing_buffer(reading)
     if work is not None:
         return _pause_or_end(work, reading, state)
@@ -129,6 +138,8 @@ def _may_end_in_time(work: Work, reading: Reading, state: State) -> bool:
         is_loading = any(replica.idle_s <= PROGRESS_S for replica in work.replicas)
         has_just_received = reading.at - state.forked_at < PROGRESS_S
         return has_just_received or (is_loading and reading.at - state.forked_at < MAX_WAIT_S)
+    if reading.is_forkless_saving:
+        return reading["forkless_estimated_seconds_remaining"] <= MAX_WAIT_S  # It is -1 if it is not known.
     reports_progress = is_saving or reading["aof_rewrite_in_progress"]
     if fork is None or not reports_progress:
         return True
@@ -152,7 +163,7 @@ def _growing_buffer(reading: Reading) -> Work | None:
     """Return the full syncs whose buffer is filling up. Writes never wait for a replica that has finished its sync."""
     exceeds_backlog = reading["mem_clients_slaves"] > 0
     buffering = [replica for replica in reading.syncing if replica.buffered]
-    if not exceeds_backlog or not buffering:
+    if not (exceeds_backlog or _is_queue_large(reading)) or not buffering:
         return None
     largest = max(replica.buffered for replica in buffering)
     replicas = [replica for replica in buffering if replica.buffered == largest]
@@ -161,6 +172,12 @@ def _growing_buffer(reading: Reading) -> Work | None:
     if reading.is_near_limit or is_buffer_short:
         return Work(Cause.FULL_SYNC, tuple(replicas))
     return None
+
+
+def _is_queue_large(reading: Reading) -> bool:
+    """Return whether the writes that a forkless sync has yet to send between its keys take noticeable memory."""
+    queued = reading["mem_not_counted_for_evict"] - reading["mem_aof_buffer"] - reading["mem_clients_slaves"]
+    return reading.is_forkless_saving and queued > reading.budget.reserve // 8
 
 
 def _is_aof_filling_volume(reading: Reading) -> bool:

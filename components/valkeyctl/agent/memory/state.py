@@ -61,8 +61,9 @@ class State:
 
     Attributes:
         fork: The running child, if there is one.
-        forked_at: The last time at which the server had a child, or was sent the command to start one.
+        forked_at: The last time at which the server had a child or a forkless save, or was told to start one.
         was_ended: The guard or `memory.sh` ended the latest fork or full sync.
+        is_cancelled: The guard has cancelled the running forkless sync, whose thread can take a minute to return.
         is_pausing: The last action was a pause.
         paused_at: The last time at which writes waited.
         wait_left_s: The part of `MAX_WAIT_S` that remains.
@@ -72,6 +73,7 @@ class State:
     fork: Fork | None = None
     forked_at: float = -math.inf
     was_ended: bool = False
+    is_cancelled: bool = False
     is_pausing: bool = False
     paused_at: float = -math.inf
     wait_left_s: float = MAX_WAIT_S
@@ -101,9 +103,15 @@ def observe(state: State, previous: Reading, reading: Reading) -> State:
     return replace(
         state,
         fork=fork,
-        forked_at=reading.at if reading.usage.child else state.forked_at,
+        forked_at=reading.at if reading.usage.child or reading.is_forkless_saving else state.forked_at,
         was_ended=state.was_ended and not is_new_fork,
+        is_cancelled=state.is_cancelled and _continues_forkless_save(previous, reading),
     )
+
+
+def _continues_forkless_save(previous: Reading, reading: Reading) -> bool:
+    age = "rdb_current_bgsave_time_sec"
+    return reading.is_forkless_saving and reading[age] >= previous[age]
 
 
 def _track_fork(state: State, previous: Reading, reading: Reading) -> Fork | None:

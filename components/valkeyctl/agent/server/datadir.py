@@ -7,7 +7,7 @@ from pathlib import Path
 
 from valkeyctl.agent.files import read_text
 from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
-from valkeyctl.agent.server.rdb import RDB_HEADER_BYTES, RdbHeader, parse_rdb_header
+from valkeyctl.agent.server.rdb import RDB_HEADER_BYTES, RdbHeader, parse_rdb_header, with_trailing_position
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
@@ -149,7 +149,10 @@ def _rdb_data(file: Path, role: Role) -> DataState:
 def _read_rdb_header(snapshot: Path) -> tuple[RdbHeader, float]:
     """Return the header and the modification time of an RDB file."""
     with snapshot.open("rb") as file:
-        return parse_rdb_header(file.read(RDB_HEADER_BYTES)), os.fstat(file.fileno()).st_mtime
+        header = parse_rdb_header(file.read(RDB_HEADER_BYTES))
+        status = os.fstat(file.fileno())
+        file.seek(max(0, status.st_size - RDB_HEADER_BYTES))
+        return with_trailing_position(header, file.read()), status.st_mtime
 
 
 def _aof_data(folder: Path, role: Role, kind: DataKind) -> DataState:

@@ -8,7 +8,7 @@ keys. A string is encoded as a length and its bytes, as a small integer, or comp
 """
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from mmap import mmap
 
 RDB_HEADER_BYTES = 4096
@@ -18,6 +18,7 @@ CHECKSUM_BYTES = 8
 _SIGNATURE = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
 
 # The opcodes.
+INLINE_COMMAND = 242
 SLOT_INFO = 244
 FUNCTION = 245
 MODULE_AUX = 247
@@ -29,6 +30,8 @@ EXPIRY_MS = 252
 EXPIRY_S = 253
 SELECT = 254
 EOF = 255
+_TRAILER = bytes([AUX]) + b"\x0erepl-stream-db"
+"""The start of the AUX fields that end the RDB of a forkless full sync."""
 
 # The first byte of a length. One below `LENGTH_14` is the length itself. From `INT_8` on, it is a string encoding.
 LENGTH_14 = 0x40
@@ -71,12 +74,8 @@ def parse_rdb_header(start: bytes) -> RdbHeader:
     """Parse the first `RDB_HEADER_BYTES` of an RDB file. Returns a default `RdbHeader` if they are malformed."""
     if not rdb_version(start):
         return RdbHeader()
-    fields: dict[bytes, bytes] = {}
     try:
-        at = SIGNATURE_BYTES
-        while start[at] == AUX:
-            name, at = read_string(start, at + 1)
-            fields[name], at = read_string(start, at)
+        fields, at = _read_aux_fields(start, SIGNATURE_BYTES)
         return RdbHeader(
             replication_id=fields.get(b"repl-id", b"").decode("ascii", "replace"),
             offset=int(fields[b"repl-offset"]) if b"repl-offset" in fields else None,
@@ -88,6 +87,33 @@ def parse_rdb_header(start: bytes) -> RdbHeader:
         )
     except IndexError, ValueError:
         return RdbHeader()
+
+
+def with_trailing_position(header: RdbHeader, end: bytes) -> RdbHeader:
+    """Add the replication ID and the offset from the last bytes of a file, if its header has none.
+
+    A replica stores a forkless full sync as it arrives, and the primary knows the offset only after the last key.
+    """
+    start = end.rfind(_TRAILER)
+    if header.offset is not None or start < 0:
+        return header
+    try:
+        fields, at = _read_aux_fields(end, start)
+        if at != len(end) - 1 - CHECKSUM_BYTES:  # It was a part of a value.
+            return header
+        replication_id = fields[b"repl-id"].decode("ascii", "replace")
+        return replace(header, replication_id=replication_id, offset=int(fields[b"repl-offset"]))
+    except LookupError, ValueError:
+        return header
+
+
+def _read_aux_fields(data: bytes, at: int) -> tuple[dict[bytes, bytes], int]:
+    """Return the consecutive AUX fields from the offset `at` on, and the offset after them."""
+    fields: dict[bytes, bytes] = {}
+    while data[at] == AUX:
+        name, at = read_string(data, at + 1)
+        fields[name], at = read_string(data, at)
+    return fields, at
 
 
 def read_length(data: bytes | mmap, at: int) -> tuple[int, int]:

@@ -26,7 +26,7 @@ from valkeyctl.backup.manifest import (
     with_adoptions,
     write_manifest,
 )
-from valkeyctl.backup.names import KEEP_DAYS, MAX_SHRINK_PERCENT, SAFETY_SUFFIX, BackupKind
+from valkeyctl.backup.names import KEEP_DAYS, MAX_SHRINK_PERCENT, SAFETY_SUFFIX, BackupKind, ViaFile
 from valkeyctl.backup.report import PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import delete_backup, hold_before_drop
 from valkeyctl.backup.sources import Servers, ServerState, Shard, UnstableError, plan_shards
@@ -60,6 +60,7 @@ class BackupRun:
     architecture: str
     encoding: Mapping[str, str] = field(default_factory=dict[str, str])
     max_shrink_percent: int = MAX_SHRINK_PERCENT
+    via_file: ViaFile = ViaFile.NONE
     wait_s: float = WAIT_S
     catch_up_s: float = CATCH_UP_S
     #: A series that becomes a part of the instance's own, or "".
@@ -167,8 +168,11 @@ class BackupRun:
         return stored
 
     def _store_snapshot(self, shard: Shard, primary: ServerState, source: ServerState) -> ShardFile:
+        is_spare_copy = source.endpoint != primary.endpoint
+        via_file = self.via_file is ViaFile.ALL or (self.via_file is ViaFile.REPLICAS and is_spare_copy)
+        version = server_version(source.info)
         try:
-            with open_snapshot(source.endpoint, self.servers.credentials(), server_version(source.info)) as chunks:
+            with open_snapshot(source.endpoint, self.servers.credentials(), version, via_file=via_file) as chunks:
                 forked = self.servers.observe(source.endpoint)
                 shard.require_unchanged(self.servers.observe(primary.endpoint), since=primary)
                 stored = self._write(shard, source, chunks)

@@ -1,6 +1,10 @@
 """The transfer of an RDB snapshot from a server, over the replication protocol, as in `valkey-cli --rdb`.
 
 The server forks, and its child process writes the snapshot to the connection. It touches no disk.
+
+A server that has no room for a fork saves a file without one, and then sends it. Its forkless diskless transfer is no
+alternative, because that has commands between the keys, which a restore could not divide.
+
 Source: https://valkey.io/topics/replication/ and https://valkey.io/commands/sync/.
 """
 
@@ -22,6 +26,7 @@ _CHUNK_BYTES = 1 << 20
 _MAX_LINE_BYTES = 4096
 #: The start of a diskless transfer. The same 40 bytes follow the data, because its length is not known in advance.
 _DISKLESS_HEADER = re.compile(rb"\$EOF:(.{40})\r\n", re.DOTALL)
+_FILE_HEADER = re.compile(rb"\$(\d+)\r\n")
 
 
 class SnapshotEndedError(ConnectFailedError):
@@ -29,8 +34,10 @@ class SnapshotEndedError(ConnectFailedError):
 
 
 @contextmanager
-def open_snapshot(endpoint: Endpoint, credentials: Credentials, version: str) -> Generator[Iterator[bytes]]:
-    """Request a snapshot, wait until the server has forked, and yield an iterator over the bytes of the RDB file.
+def open_snapshot(
+    endpoint: Endpoint, credentials: Credentials, version: str, *, via_file: bool = False
+) -> Generator[Iterator[bytes]]:
+    """Request a snapshot, wait until the server has taken it, and yield an iterator over the bytes of the RDB file.
 
     `version` is the server's own. A client that announces none gets an older RDB format, which cannot hold all types.
     Opening and iterating raise ValkeyctlError, in particular if the transfer ends early.
@@ -38,7 +45,7 @@ def open_snapshot(endpoint: Endpoint, credentials: Credentials, version: str) ->
     handshake: list[Command] = [
         *([("AUTH", credentials.user or "default", credentials.password)] if credentials.password else []),
         # With `rdb-only`, the server buffers no writes for this client, and closes the connection after the snapshot.
-        ("REPLCONF", "capa", "eof", "rdb-only", "1", "version", version),
+        ("REPLCONF", *(() if via_file else ("capa", "eof")), "rdb-only", "1", "version", version),
     ]
     with ExitStack() as stack:
         with translating_errors(endpoint):
@@ -51,14 +58,14 @@ def open_snapshot(endpoint: Endpoint, credentials: Credentials, version: str) ->
                 link.sendall(encode(command))
                 _read_line(stream, endpoint)
             link.sendall(encode(("SYNC",)))
-            header = _DISKLESS_HEADER.fullmatch(_read_line(stream, endpoint))
+            header = (_FILE_HEADER if via_file else _DISKLESS_HEADER).fullmatch(_read_line(stream, endpoint))
         if header is None:
             raise InvalidReplyError(
-                "the reply to SYNC is not a diskless transfer",
+                "the reply to SYNC is not the requested kind of transfer",
                 where=describe_endpoint(endpoint),
                 cause="repl-diskless-sync may be disabled",
             )
-        yield _until_mark(stream, header[1], endpoint)
+        yield _exactly(stream, int(header[1]), endpoint) if via_file else _until_mark(stream, header[1], endpoint)
 
 
 def _read_line(stream: BufferedReader, endpoint: Endpoint) -> bytes:
@@ -76,12 +83,23 @@ def _until_mark(stream: BufferedReader, mark: bytes, endpoint: Endpoint) -> Iter
     """Yield the data before `mark`. The last bytes are always held back, because they may be its beginning."""
     tail = b""
     while tail != mark:
-        with translating_errors(endpoint):
-            # Returns less only at the end, where the server closes the connection.
-            chunk = stream.read(_CHUNK_BYTES)
-        if not chunk:
-            what = "the transfer of the snapshot ended early; if memory ran short, `valkeyctl status` suggests a limit"
-            raise SnapshotEndedError(what, where=describe_endpoint(endpoint))
-        data = tail + chunk
+        data = tail + _read_chunk(stream, _CHUNK_BYTES, endpoint)
         tail = data[-len(mark) :]
         yield data[: -len(mark)]
+
+
+def _exactly(stream: BufferedReader, size: int, endpoint: Endpoint) -> Iterator[bytes]:
+    while size:
+        chunk = _read_chunk(stream, min(size, _CHUNK_BYTES), endpoint)
+        size -= len(chunk)
+        yield chunk
+
+
+def _read_chunk(stream: BufferedReader, size: int, endpoint: Endpoint) -> bytes:
+    """Return `size` bytes, or fewer if the server then closes the connection. Raises SnapshotEndedError for none."""
+    with translating_errors(endpoint):
+        chunk = stream.read(size)
+    if not chunk:
+        what = "the transfer of the snapshot ended early; if memory ran short, `valkeyctl status` suggests a limit"
+        raise SnapshotEndedError(what, where=describe_endpoint(endpoint))
+    return chunk

@@ -9,7 +9,7 @@ from valkeyctl.backup.dataset import MORE_MEMORY, OVERDRAFT_RATIO
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.connection.wire import encode
-from valkeyctl.dataplane.info import listed_replicas
+from valkeyctl.dataplane.info import FORKLESS_FIELD, listed_replicas
 from valkeyctl.dataplane.memory_budget import MIB, limit_for
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
@@ -100,7 +100,10 @@ class Pipeline:
         resident = max(int(self._info["used_memory_rss"]), int(self._info["used_memory"]))
         maxmemory = int(self._info["maxmemory"])
         peak = resident + (_COPIES + int(self._info["aof_enabled"])) * size
-        if maxmemory and size > 2 * large_key_bytes(self._info) and peak > limit_for(maxmemory):
+        # The Job cannot read the limit, so it assumes the lowest one whose default is this `maxmemory`.
+        may_be_forkless = FORKLESS_FIELD in self._info and self._info["aof_enabled"] == "0"
+        limit = limit_for(maxmemory, is_forkless=may_be_forkless)
+        if maxmemory and size > 2 * large_key_bytes(self._info) and peak > limit:
             raise PermanentError(
                 f"a key of {format_bytes(size)} is too large to copy to {self.connection.name}",
                 cause=f"a key of a running source or of a module arrives whole, which needs {format_bytes(peak)}",

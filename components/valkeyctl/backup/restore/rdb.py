@@ -20,6 +20,7 @@ from valkeyctl.agent.server.rdb import (
     FREQUENCY,
     FUNCTION,
     IDLE,
+    INLINE_COMMAND,
     INT_8,
     LENGTH_14,
     LENGTH_32,
@@ -35,7 +36,7 @@ from valkeyctl.agent.server.rdb import (
     read_length,
     read_string,
 )
-from valkeyctl.backup.dumps import require_dump, trailing_data, truncated
+from valkeyctl.backup.dumps import inline_commands, require_dump, trailing_data, truncated
 from valkeyctl.backup.restore.field_expiry import VOLATILE_HASH, last_field_expiry
 from valkeyctl.backup.restore.reader import BATCH_BYTES, MAX_BATCH_KEYS, Entry
 
@@ -57,6 +58,9 @@ _MODULE = 7
 _STREAM_1 = 15
 _STREAM_2 = 19
 _STREAM_3 = 21
+_PATH_HASH = 23
+#: The types that stay in one command, whatever their size. `_restore` may not run the commands that would build them.
+_INDIVISIBLE = (_MODULE, _PATH_HASH)
 
 #: The memory that a server needs for an element besides its bytes, roughly.
 _ELEMENT_OVERHEAD = 32
@@ -89,8 +93,8 @@ _VALUES: dict[int, Shape] = {
     _STREAM_2: _stream(counters=8, group_counters=3, consumer_bytes=8),
     _STREAM_3: _stream(counters=8, group_counters=3, consumer_bytes=16),
 }
-#: Hashes with expiring fields. Redis 7.4 uses the same number for another shape.
-_VALKEY_VALUES: dict[int, Shape] = {VOLATILE_HASH: ((_TEXT, _TEXT, 8),)}
+#: Hashes with expiring fields, and path hashes. Redis 7.4 uses the same numbers for other shapes.
+_VALKEY_VALUES: dict[int, Shape] = {VOLATILE_HASH: ((_TEXT, _TEXT, 8),), _PATH_HASH: ((_TEXT, (_TEXT, _TEXT)),)}
 _METADATA: dict[int, Shape] = {
     SLOT_INFO: (_NUMBER, _NUMBER, _NUMBER),  # Clusters of Redis 7.4 and later write it before the keys of each slot.
     FUNCTION: (_TEXT,),
@@ -173,7 +177,7 @@ class RdbFile:
     def batches(self, large_bytes: int) -> Iterator[Batch]:
         """Yield the keys that have not expired, except those that need more than `large_bytes` of memory.
 
-        Raises PermanentError if the file ends before its RDB does, or continues after it.
+        Raises PermanentError if the file ends before its RDB does, continues after it, or contains commands.
         """
         data = self._data
         at = self._head_end
@@ -189,6 +193,8 @@ class RdbFile:
                 batch = Batch(database)
                 at = self._fill(batch, at, large_bytes)
                 # Reading the next byte also shows that the last value of the batch is complete.
+                if data[at] == INLINE_COMMAND:
+                    raise inline_commands(self._name, at)
                 if data[at] not in {SELECT, EOF} and at == start:
                     self.rest = [selection, (at, self._find_footer(at))]
                     return
@@ -258,7 +264,7 @@ class RdbFile:
                 continue
             if value is not None:
                 batch.strings.append((key, expires_at, value))
-            elif size <= large_bytes or kind == _MODULE:
+            elif size <= large_bytes or kind in _INDIVISIBLE:
                 batch.encoded.append((key, expires_at, (start, at)))
             else:
                 self.large.append((batch.database, (key, expires_at, (start, at))))

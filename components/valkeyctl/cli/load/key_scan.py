@@ -34,7 +34,7 @@ _SLOTS_PER_REQUEST = 4096
 # a built-in type from five elements, while a module may visit the whole value. The arguments are whether to read the
 # access counters, and triples of a slot, a cursor and a number of keys. At the end of a slot, `SCAN` enters the next.
 _SAMPLE_KEYS = f"""#!lua flags=no-writes,allow-stale,allow-cross-slot-keys
-local built_in = {{string = true, list = true, set = true, zset = true, hash = true, stream = true}}
+local built_in = {{string = true, list = true, set = true, zset = true, hash = true, stream = true, pathhash = true}}
 local pages = {{}}
 for index = 2, #ARGV, 3 do
   local slot = tonumber(ARGV[index])

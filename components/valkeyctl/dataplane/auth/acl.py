@@ -147,6 +147,7 @@ AGENT_COMMANDS = (
     "acl|list",
     "acl|load",
     "acl|setuser",
+    "bgsave",
     "client|kill",
     "client|list",
     "client|no-evict",

@@ -13,6 +13,7 @@ from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.info import (
     EMPTY_DATASET_BYTES,
+    FORKLESS_FIELD,
     StillLoadingError,
     disk_problem,
     is_loading,
@@ -101,6 +102,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
         disk_problem=disk_problem(info),
         rewriting_aof=is_rewriting_aof(info),
         writing_rdb=info.get("rdb_bgsave_in_progress") == "1",
+        writing_rdb_in_thread=info.get(FORKLESS_FIELD) == "forkless",
         memory=parse_memory(info),
         client_address=(myself.address, myself.port),
         announcement=announcement,

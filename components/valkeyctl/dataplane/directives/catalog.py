@@ -22,7 +22,7 @@ DEFAULTS: dict[str, dict[str, str]] = {version: entry["defaults"] for version, e
 """For each minor version, the default value of each directive that `CONFIG SET` accepts."""
 #: The oldest and the newest supported minor version.
 OLDEST: tuple[int, int] = (8, 0)
-NEWEST: tuple[int, int] = (9, 1)
+NEWEST: tuple[int, int] = (9, 2)
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ _ONLY_IN_SPEC = (
     ("appendonly save", "it decides whether the data survives a restart"),
     ("cluster-node-timeout cluster-manual-failover-timeout", "the timeouts of the agents and Pods depend on it"),
     ("tls-*", "the members, agents and Sentinels must agree on it"),
+    ("dual-channel-replication-enabled repl-compression", "the default `maxmemory` can depend on it"),
     ("acl-pubsub-default", "the ACL rules of the users depend on it"),
 )
 _USE_SPEC = "Change it under `config`, and run `pulumi up`."

@@ -20,7 +20,8 @@ CLAMPED_RANGES = {"hz": (1, 500), "repl-backlog-size": (16384, 2**63 - 1)}
 MAX_DATABASES = 16384
 #: Directive → the range that is accepted, if it is narrower than in the catalog.
 NARROWER_RANGES = {**CLAMPED_RANGES, **dict.fromkeys(("databases", "cluster-databases"), (1, MAX_DATABASES))}
-_KEYSPACE_EVENT_FLAGS = "Ag$lshzxeKEtmdn"
+#: `p` needs Valkey 9.2. An older server rejects it in the dry run.
+_KEYSPACE_EVENT_FLAGS = "Ag$lshzxeKEtmdnp"
 
 #: Legacy directive name → current name.
 LEGACY_NAMES = {

@@ -29,6 +29,23 @@ _FULL_RATIO = 0.95
 
 
 @dataclass(frozen=True)
+class _Refusal:
+    """Why an eviction needs consent, and how to avoid it."""
+
+    reason: str
+    alternative: str
+
+
+_NO_CACHE = _Refusal(
+    "the instance has not been a cache (`allkeys-*`)", "Keep the previous memory and `maxmemory-policy`"
+)
+_FOR_FORKS = _Refusal(
+    "this change lowers the default `maxmemory` to leave room for forks",
+    "Revert the change, or raise `resources.limits.memory` with it",
+)
+
+
+@dataclass(frozen=True)
 class MemorySpec:
     """The desired memory of each server. Sizes are in bytes, and None for no limit.
 
@@ -40,6 +57,11 @@ class MemorySpec:
     maxmemory: int | None
     policy: str = DEFAULT_POLICY
     eviction_blocker: str = ""
+
+    @property
+    def budget(self) -> MemoryBudget:
+        """The division of the limit. Without a limit or `maxmemory`, it is none of the defaults."""
+        return MemoryBudget(self.limit or 0, self.maxmemory or -1)
 
 
 @dataclass(frozen=True)
@@ -61,7 +83,7 @@ def check_lower_memory(change: Change) -> None:
     """Check the data against a lower limit or `maxmemory`, or a policy that evicts more. Read-only.
 
     Warns if keys will be evicted or the data cannot be measured. Raises ChangeRefusedError if the data does not fit, or
-    if an instance that is no cache may evict keys without consent.
+    if keys may be evicted without consent: from an instance that is no cache, or because the servers begin to fork.
     """
     if change.is_new and not change.running:
         _check_retained_data(change)
@@ -76,6 +98,8 @@ def check_lower_memory(change: Change) -> None:
     line = evaluate(new, measured.servers, measured.limits, adds_shards=adds_shards)
     if eviction := describe_unwanted_eviction(old, new, measured):
         _require_consent(change, eviction)
+    elif eviction := describe_eviction_for_forks(old, new, measured):
+        _require_consent(change, eviction, _FOR_FORKS)
     elif line:
         change.engine.log_planned(line, warn=True)
     elif lowers_memory and measured.problem and not change.is_new:
@@ -95,13 +119,13 @@ def _check_retained_data(change: Change) -> None:
         _require_consent(change, eviction)
 
 
-def _require_consent(change: Change, eviction: str) -> None:
+def _require_consent(change: Change, eviction: str, refusal: _Refusal = _NO_CACHE) -> None:
     consent = change.consent_to(Loss.EVICTION, change.new.eviction_subject)
     if not consent.is_given:
         raise ChangeRefusedError(
-            "cannot evict keys without consent, because the instance has not been a cache (`allkeys-*`)",
+            f"cannot evict keys without consent, because {refusal.reason}",
             cause=eviction,
-            remedy=f"Keep the previous memory and `maxmemory-policy`. To evict the keys, set {consent.line}.",
+            remedy=f"{refusal.alternative}. To evict the keys, set {consent.line}.",
         )
     change.engine.log_planned(f"accept DATA LOSS because `allowDataLoss` is set: {eviction}", warn=True)
 
@@ -125,6 +149,20 @@ def describe_unwanted_eviction(old: MemorySpec, new: MemorySpec, measured: Measu
     if measured.problem and is_lower(new.maxmemory, old.maxmemory) and not stays_cache(old.policy, new.policy):
         return f"`{new.policy}` may evict keys under the lower `maxmemory`, and {measured.problem}"
     return ""
+
+
+def describe_eviction_for_forks(old: MemorySpec, new: MemorySpec, measured: Measurement) -> str:
+    """Return the eviction that follows from losing the forkless share, as with a new AOF or module, or "". Pure.
+
+    It needs consent even for a cache, because such a change of the spec does not show that it takes memory away.
+    """
+    loses_share = old.budget.has_forkless_share and new.budget.is_default and not new.budget.has_forkless_share
+    if not loses_share or not is_lower(new.maxmemory, old.maxmemory) or new.policy == DEFAULT_POLICY:
+        return ""
+    enough = f"a limit of {format_limit(limit_for(old.maxmemory or 0))} keeps the current `maxmemory`"
+    if overfull := _overfull(new, measured.servers):
+        return f"{capacity_warning(overfull)}; {enough}"
+    return f"{measured.problem}; {enough}" if measured.problem else ""
 
 
 def _overfull(spec: MemorySpec, servers: Mapping[Member, Memory]) -> list[OverfullShard]:
@@ -207,10 +245,10 @@ def evaluate(
 
 
 def _remedy(spec: MemorySpec, needed: float) -> str:
-    limit = limit_for(math.ceil(needed))
+    limit = limit_for(math.ceil(needed), is_forkless=spec.budget.has_forkless_share)
     changes: list[str] = []
     if is_lower(spec.limit, limit):
         changes.append(f"`resources.limits.memory` to at least {format_limit(limit)}")
-    if spec.limit is None or spec.maxmemory != MemoryBudget(spec.limit).maxmemory:
+    if not spec.budget.is_default:
         changes.append(f"`config.maxmemory` to at least {math.ceil(needed / MIB)}mb")
     return f"Set {' and '.join(changes)}, or delete keys first."

@@ -18,7 +18,7 @@ class ServerMemory:
         aof_busy: Whether an AOF rewrite is running or scheduled.
         aof_failed: Whether the last AOF rewrite failed.
         saved_keys: The number of keys that the running fork has written.
-        is_saving: Whether a fork writes an RDB, to a file or to a replica.
+        is_saving: Whether the server writes an RDB, to a file or to a replica.
     """
 
     memory: Memory

@@ -77,7 +77,7 @@ def test_image_of_redis_is_rejected(image: str) -> None:
         ("valkey/valkey:9.1.2", False),
         ("docker.io/valkey/valkey:8.0-alpine", False),
         ("valkey/valkey:unstable", True),
-        ("valkey/valkey:9.2.2", True),
+        ("valkey/valkey:9.3.2", True),
         ("registry.example/team/redis:9.1.2", True),
         ("redis:5000/valkey:9.1.2", True),
     ],

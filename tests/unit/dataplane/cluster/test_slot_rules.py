@@ -57,6 +57,14 @@ def test_stale_ownership_is_dropped_before_slots_are_assigned() -> None:
     assert not [step for step in steps if isinstance(step, AssignSlots)]
 
 
+def test_migration_waits_for_a_forkless_save_of_its_source() -> None:
+    view = formed().view()
+    assert [step.member for step in views.actions(MOVED, view) if isinstance(step, MigrateSlots)] == [S00]
+    saving = change(view, S00, writing_rdb_in_thread=True)
+    assert views.actions(MOVED, saving) == ()
+    assert "forkless save" in str(plan(MOVED, saving))
+
+
 def test_misplaced_slots_are_migrated_to_match_layout() -> None:
     world = formed()
     to_id = world.at(S10).node_id

@@ -84,6 +84,10 @@ def migrate_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBui
         if wait is not None:
             builder.symptoms.append(wait)
             continue
+        if transfer.source.writing_rdb_in_thread:
+            # The server postpones a migration until a child has exited, but fails it during a forkless save.
+            builder.symptom(transfer.source.member, "it has finished its forkless save, before it migrates slots")
+            continue
         if not gossip_allows_migration(state, transfer.source, transfer.target, transfer.slots, builder):
             continue
         if not roles.allow(transfer.source, transfer.target, state.spec.migration.max_parallel):

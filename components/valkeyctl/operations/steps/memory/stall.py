@@ -21,7 +21,7 @@ from valkeyctl.dataplane.memory_budget import (
 )
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.dataplane.settings import parse_config_get
+from valkeyctl.dataplane.settings import FORKLESS_POLICY, PREFER_FORKLESS, parse_config_get
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.observe.limits import format_limit, maxmemory_of, read_limits
@@ -109,11 +109,18 @@ def preview_stall(running: AssignmentInputs) -> str:
     return ""
 
 
+def _syncs_without_fork(info: Mapping[str, str], settings: Mapping[str, str]) -> bool:
+    """Return whether a sync is forkless, and so neither copies pages nor buffers the writes until its end."""
+    has_fallen_back = any(info.get(f"forkless_fallbacks_{cause}", "0") != "0" for cause in ("module", "compression"))
+    return settings.get(FORKLESS_POLICY) == PREFER_FORKLESS and not has_fallen_back
+
+
 def _measure(client: Client) -> WriteLoad | None:
-    query = ("INFO", "server", "memory", "keyspace", "persistence", "replication")
-    reply, config = raise_errors(client.execute([query, ("CONFIG", "GET", *LOAN_DIRECTIVES)]))
+    query = ("INFO", "server", "memory", "keyspace", "persistence", "replication", "debug")
+    reply, config = raise_errors(client.execute([query, ("CONFIG", "GET", FORKLESS_POLICY, *LOAN_DIRECTIVES)]))
     first = parse_info(reply)
-    if first["role"] != "master":
+    settings = parse_config_get(cast("list[object]", config))
+    if first["role"] != "master" or _syncs_without_fork(first, settings):
         return None
     memory = parse_memory(first)
     if memory is None or memory.data < SMALL_BYTES:
@@ -124,6 +131,6 @@ def _measure(client: Client) -> WriteLoad | None:
         max(0, int(second[name]) - int(first[name]))
         for name in ("server_time_usec", "rdb_changes_since_last_save", "master_repl_offset")
     )
-    output = without_loan(parse_config_get(cast("list[object]", config)))[OUTPUT_BUFFER_LIMIT]
+    output = without_loan(settings)[OUTPUT_BUFFER_LIMIT]
     seconds = max(micros / 1e6, SAMPLE_S)
     return WriteLoad(memory, writes / seconds, written / seconds, int(buffer_limits(output)["replica"][0]))

@@ -1,0 +1,111 @@
+"""The forkless defaults of Valkey 9.2, and the share of the memory limit that follows from them."""
+
+import json
+from typing import Any
+
+import pytest
+from pydantic import ValidationError
+
+from tests.support.specs import IN_MEMORY
+from valkey_components import ClusterArgs, ReplicaArgs
+from valkey_components.config.render import base_file, config_data, headroom_warning, live_file, settings_input
+from valkeyctl.agent.config.live import desired_config, forks_until_replaced, unsupported_directives
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, fit_to_limit, limit_for
+
+GIB = 1024 * MIB
+VOLUME = {"size": "4Gi"}
+BACKUP = {"schedule": "never", "destination": {"pvc": {"size": "4Gi"}}}
+MODULES = [{"path": "/usr/lib/valkey/libjson.so"}]
+
+
+def group(memory: str = "1Gi", **keys: Any) -> ReplicaArgs:
+    return ReplicaArgs.model_validate(
+        IN_MEMORY | {"version": "9.2", "resources": {"limits": {"memory": memory}}} | keys
+    )
+
+
+def maxmemory_mib(args: ClusterArgs | ReplicaArgs) -> int:
+    return int(settings_input(args)["live"]["maxmemory"]) // MIB
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [{}, {"backup": BACKUP}, {"replicas": 0}, {"persistence": VOLUME, "config": {"appendonly": False}}],
+    ids=str,
+)
+def test_group_that_never_forks_gets_80_percent(keys: dict[str, Any]) -> None:
+    args = group(**keys)
+    assert (maxmemory_mib(args), headroom_warning(args)) == (825, "")
+    assert settings_input(args)["restart"]["forkless-policy"] == "prefer-forkless"
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"version": "9.1"},
+        {"version": "9.2.1"},
+        {"version": None, "image": "valkey/valkey:9.2"},
+        {"persistence": VOLUME},
+        {"modules": MODULES},
+        {"replicas": 0, "backup": BACKUP},
+        {"config": {"forkless-policy": "require-fork"}},
+        {"config": {"forkless-infrastructure-enabled": False}},
+        {"config": {"dual-channel-replication-enabled": True}},
+        {"config": {"repl-compression": "lz4"}},
+    ],
+    ids=str,
+)
+def test_any_routine_fork_keeps_the_lower_share(keys: dict[str, Any]) -> None:
+    assert maxmemory_mib(group(**keys)) == 518
+
+
+def test_cluster_and_small_limit_keep_the_lower_share() -> None:
+    resources = {"limits": {"memory": "1Gi"}}
+    assert maxmemory_mib(ClusterArgs.model_validate(IN_MEMORY | {"version": "9.2", "resources": resources})) == 518
+    assert maxmemory_mib(group("512Mi")) == 256
+
+
+@pytest.mark.parametrize(
+    ("keys", "reason"),
+    [
+        ({"config": {"forkless-policy": "prefer-forkless", "forkless-infrastructure-enabled": False}}, "requires"),
+        ({"version": "9.2.1", "config": {"forkless-policy": "prefer-forkless"}}, "requires"),
+        ({"config": {"rdbcompression": "zstd"}}, "cannot rank"),
+    ],
+)
+def test_setting_that_cannot_work_is_refused(keys: dict[str, Any], reason: str) -> None:
+    with pytest.raises(ValidationError, match=reason):
+        group(**keys)
+
+
+@pytest.mark.parametrize("old_keys", [{"version": "9.1"}, {"version": "9.2.1"}, {"modules": MODULES}], ids=str)
+@pytest.mark.parametrize(("old_limit", "expected_mib"), [(GIB, 518), (2 * GIB, 825)])
+def test_pod_that_still_forks_follows_only_a_decrease(
+    old_keys: dict[str, Any], old_limit: int, expected_mib: int
+) -> None:
+    old, new = group(f"{old_limit // MIB}Mi", **old_keys), group()
+    assert forks_until_replaced(base_file(old), base_file(new))
+    assert not forks_until_replaced(base_file(new), base_file(new))
+    desired = desired_config(
+        live_file(new), live_file(old), {}, memory_limit=old_limit, new_memory_limit=GIB, unsupported={"maxmemory"}
+    )
+    assert int(desired.settings["maxmemory"]) // MIB == expected_mib
+
+
+def test_agents_of_earlier_releases_keep_their_maxmemory_too() -> None:
+    newer = json.loads(config_data(group())["newer.json"])
+    assert "maxmemory" in unsupported_directives("9.1.5", newer)
+    assert unsupported_directives("9.2.2", newer) == set()
+
+
+def test_lower_limit_from_outside_keeps_the_share() -> None:
+    settings = settings_input(group("2Gi"))["live"]
+    for limit, budget in ((GIB, MemoryBudget.forkless), (GIB // 2, MemoryBudget.crowded)):
+        assert fit_to_limit(settings, spec_limit=2 * GIB, actual_limit=limit)["maxmemory"] == str(
+            budget(limit).maxmemory
+        )
+
+
+@pytest.mark.parametrize(("data_mib", "limit_mib"), [(100, 256), (600, 1024), (1600, 2048)])
+def test_suggested_limit_is_the_lowest_that_holds_the_data(data_mib: int, limit_mib: int) -> None:
+    assert limit_for(data_mib * MIB, is_forkless=True) == limit_mib * MIB
