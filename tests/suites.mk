@@ -118,8 +118,11 @@ test-agent-faults:
 	$(PYTEST) -n 2 --dist worksteal -m 'not core or slow' tests/agent/faults
 
 # The core again, on Valkey 9.0, which micromamba fetches. It omits 8.0, whose only packaged build crashes as a replica.
+# With LOCAL_VALKEY_BIN, the core then runs on that build too.
+LOCAL_MINOR = $(shell $(LOCAL_VALKEY_BIN)/valkey-server --version | sed -E 's/.* v=([0-9]+\.[0-9]+).*/\1/')
 test-versions:
 	TEST_VALKEY_VERSIONS=9.0 $(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent
+	$(if $(LOCAL_VALKEY_BIN),TEST_VALKEY_VERSIONS=$(LOCAL_MINOR) $(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent)
 
 # Installs the client libraries that the lock files in tests/clients pin.
 test-clients: local-cluster

@@ -1,6 +1,7 @@
 """Ordinary events on full, busy caches with the default memory settings. The memory guard must not act in any.
 
 The event `overload` then doubles the write rate for one drain after another, until the guard does act.
+`TEST_VALKEY_VERSIONS` selects another version of Valkey, whose results have a folder of their own.
 With `--keep`, each sample is saved at once, and this release's saved samples of other cases are kept.
 """
 
@@ -20,12 +21,13 @@ from dev.bench.namespaces import temporary_sandbox
 from dev.bench.record import CURRENT_RELEASE, RESULTS, argument_parser, core_ms, print_sample, save
 from dev.bench.table import Row, report
 from tests.e2e.harness import direct
+from tests.e2e.harness.environment import VERSION
 from tests.e2e.harness.full_cache import CLUSTER, deploy_cache
 from tests.e2e.harness.kube import Kube, KubeError, eventually
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.scraping import Scraper
 from tests.e2e.journeys import backups
-from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+from valkey_components.config.versions import DEFAULT_VERSION
 from valkeyctl.kube.labels import MemoryEvent
 
 WRITES_PER_S = 3000
@@ -33,6 +35,7 @@ OVERLOAD_RATES = (6000, 12_000, 24_000, 48_000)
 OVERLOAD_S = 60
 FILL_RATE = 30_000
 TIMEOUT_S = 420
+RESULT = "headroom" if VERSION == DEFAULT_VERSION else f"{VERSION}/headroom"
 
 
 class Event(StrEnum):
@@ -111,7 +114,7 @@ class BusyCache:
         service = self._kube.get("services", self._namespace, self._instance.name + suffix) or {}
         client_pid = Scraper(self._kube, self._namespace, self._instance.client.name).pid
         self._load = CacheLoad(client_pid, service["spec"]["clusterIP"])
-        self._load.fill(MemoryBudget(case.limit_mib * MIB).maxmemory, FILL_RATE)
+        self._load.fill(int(self._cache.info(self._cache.roles()[0])["maxmemory"]), FILL_RATE)
         self._settle()
         if not int(self._cache.info(self._cache.roles()[0])["evicted_keys"]):
             raise RuntimeError("the cache is not full")
@@ -217,11 +220,13 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 def save_with_other_cases(samples: Sequence[Sample]) -> None:
     """Save the samples, and keep those that this release has saved for other cases and events."""
-    result = json.loads((RESULTS / "headroom.json").read_text())
+    path = RESULTS / f"{RESULT}.json"
+    path.parent.mkdir(exist_ok=True)
+    result: dict[str, Any] = json.loads(path.read_text()) if path.exists() else {}
     # The file names one release, so older samples would appear to be new.
-    saved = [Sample(**fields) for fields in result["samples"]] if result["release"] == CURRENT_RELEASE else []
+    saved = [Sample(**fields) for fields in result["samples"]] if result.get("release") == CURRENT_RELEASE else []
     measured = {(one.case, one.event) for one in samples}
-    save("headroom", [*(one for one in saved if (one.case, one.event) not in measured), *samples])
+    save(RESULT, [*(one for one in saved if (one.case, one.event) not in measured), *samples])
 
 
 def main() -> int:

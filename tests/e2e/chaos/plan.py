@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 from tests.e2e.harness import replication, sandbox
+from tests.e2e.harness.environment import VERSION
 from valkey_components.args.instance import DEFAULT_REPLICAS
 
 #: Each instance is named after its topology.
@@ -176,7 +177,7 @@ def specs_of(seed: int, steps: Sequence[Step]) -> dict[str, dict[str, Any]]:
     """
     pairs = [step.action for step in steps if isinstance(step.action, Pair)]
     common: dict[str, Any] = {
-        "version": "9.1" if seed % 3 else "8.1",
+        "version": VERSION if seed % 3 else "8.1",
         "resources": {"requests": {"cpu": "100m", "memory": "32Mi"}, "limits": {"memory": "128Mi"}},
         # Only the keys that create memory pressure have a TTL, so the history is never evicted.
         "config": {"maxmemory-policy": "volatile-lru"},

@@ -3,10 +3,20 @@
 import os
 import subprocess
 import sys
+from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 
+from valkey_components.config.versions import DEFAULT_VERSION
+
 CHECKOUT = Path(__file__).resolve().parents[3]
+#: The minor version of Valkey on which the tests run, unless they name another. `TEST_VALKEY_VERSIONS` selects it.
+VERSION = os.environ.get("TEST_VALKEY_VERSIONS", DEFAULT_VERSION).split()[0]
+
+
+def version_keys(spec: Mapping[str, object]) -> dict[str, str]:
+    """Return the keys that select `VERSION` in a spec. It needs none for the default, or if it has an image."""
+    return {} if VERSION == DEFAULT_VERSION or spec.get("image") else {"version": VERSION}
 
 
 @cache

@@ -8,6 +8,7 @@ from typing import Any
 from tests.e2e.harness import pod_processes, replication_probe
 from tests.e2e.harness.client import PYTHON, Client, sentinels, service
 from tests.e2e.harness.deployment import Instance
+from tests.e2e.harness.environment import version_keys
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.pod_processes import SERVER
 from tests.e2e.harness.program import UP_TIMEOUT_S, Result, Stack
@@ -39,6 +40,7 @@ def small(architecture: str, **changes: Any) -> dict[str, Any]:
         "persistence": False,
         "resources": {"requests": requests, "limits": {"memory": "64Mi"}},
         **sentinel_spec,
+        **version_keys(changes),
         **changes,
     }
 

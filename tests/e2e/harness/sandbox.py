@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.harness.client import PYTHON, Client
-from tests.e2e.harness.environment import CHECKOUT
+from tests.e2e.harness.environment import CHECKOUT, version_keys
 from tests.e2e.harness.kube import GROUPS, Kube
 from tests.e2e.harness.program import Stack, create_project
 from tests.support.package import isolated_python_path
@@ -40,6 +40,7 @@ def small(**changes: Any) -> dict[str, Any]:
         "replicas": 1,
         "persistence": False,
         "resources": {"requests": requests, "limits": {"memory": "64Mi"}},
+        **version_keys(changes),
         **changes,
     }
 

@@ -5,6 +5,7 @@ import re
 from typing import Any
 
 from tests.e2e.harness.deployment import Instance
+from tests.e2e.harness.environment import VERSION
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Result
 from tests.e2e.harness.scraping import AGENT_PORT, Scraper
@@ -31,7 +32,7 @@ def assert_taken_before_upgrade(instance: Instance, upgrade: Result, *, min_keys
     def run(command: str, *options: str) -> dict[str, Any]:
         return json.loads(stack.valkeyctl("backup", command, instance.name, "-n", stack.namespace, "--json", *options))
 
-    assert "to do: take a backup before any Pod changes to Valkey 9.1" in upgrade.output
+    assert f"to do: take a backup before any Pod changes to Valkey {VERSION}" in upgrade.output
     (name,) = set(re.findall(r"created backup (\S+):", upgrade.output))
 
     *earlier, backup = run("list")["backups"]

@@ -8,6 +8,7 @@ from typing import Any
 
 from tests.e2e.harness import direct, probe, users
 from tests.e2e.harness.deployment import Deployment, Instance
+from tests.e2e.harness.environment import VERSION
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks, passwords, secret_of
 from tests.e2e.harness.program import Result, Stack
@@ -329,15 +330,15 @@ def deploy_missing_image(deployment: Deployment[Any], kube: Kube) -> None:
 
 
 def upgrade(deployment: Deployment[Any], stages: tuple[str, ...] = ("replace Pods",)) -> Result:
-    """Upgrade from 8.1 to 9.1, which replaces every Pod in the given `stages`. Return the result of `up`."""
+    """Upgrade from 8.1 to `VERSION`, which replaces every Pod in the given `stages`. Return the result of `up`."""
     assert minor_versions(deployment) == {"8.1"}
     assert_system_users_were_never_denied(deployment, after_restarts=True)
     before = deployment.pod_uids()
-    deployment.change(version="9.1")
+    deployment.change(version=VERSION)
     preview = deployment.stack.run("preview")
     with deployment.writing(must_recover=True):
         result = deployment.apply()
-        assert minor_versions(deployment) == {"9.1"}
+        assert minor_versions(deployment) == {VERSION}
     assert_ran_as_previewed(preview, result, *stages)
     after = deployment.pod_uids()
     assert after.keys() == before.keys()
@@ -347,12 +348,12 @@ def upgrade(deployment: Deployment[Any], stages: tuple[str, ...] = ("replace Pod
 
 
 def attempt_downgrade(deployment: Deployment[Any]) -> None:
-    """Preview a return to 8.1, which cannot read the RDB format of 9.1. Each instance must fail the preview."""
+    """Preview a return to 8.1, which cannot read the RDB format of 9. Each instance must fail the preview."""
     stack = deployment.stack
     for instance in deployment.instances:
         stack.merge(instance.name, version="8.1")
-        assert_refused(stack.run("preview", expect=None), "8.1.13", "9.1")
-        stack.merge(instance.name, version="9.1")
+        assert_refused(stack.run("preview", expect=None), "8.1.13", VERSION)
+        stack.merge(instance.name, version=VERSION)
 
 
 def pause_and_resume(deployment: Deployment[Any], kube: Kube) -> None:

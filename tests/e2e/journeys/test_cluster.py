@@ -181,7 +181,7 @@ def test_bad_image_stops_the_rollout_and_is_reverted(
     deployment.assert_nothing_lost()
 
 
-def test_upgrade_from_8_1_to_9_1(deployment: Deployment[Cluster], cluster: Cluster) -> None:
+def test_upgrade_from_8_1(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     before = cluster.ready()
     keys = cluster.client.count(INSTANCE)
     result = steps.upgrade(deployment)

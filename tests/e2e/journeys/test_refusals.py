@@ -14,6 +14,7 @@ import yaml
 from tests.e2e.changes.steps import lossless, volumes
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.environment import version_keys
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
@@ -33,14 +34,17 @@ MISTAKES: dict[str, tuple[dict[str, Any], str, str]] = {
 }
 #: The refused spec, and facts that the error must contain.
 UNSAFE_CHANGES: dict[str, tuple[dict[str, Any], tuple[str, ...]]] = {
-    "other-architecture": ({"architecture": "replica", "persistence": False}, ("cluster", "replica", "follow: true")),
+    "other-architecture": (
+        {"architecture": "replica", "persistence": False, **version_keys({})},
+        ("cluster", "replica", "follow: true"),
+    ),
     "restart-of-the-only-copy": ({**SPEC, "restart": "now", "allowDowntime": True}, ("only copy", "allowDataLoss")),
     "no-room-for-a-temporary-replica": (
         {**SPEC, "resources": {"requests": {"cpu": "100"}}, "timeoutSeconds": 10},
         ("temporary replica s0-1", "Insufficient cpu", "allowDowntime"),
     ),
     "image-without-valkey": (
-        {**SPEC, "image": "localhost/python:unversioned"},
+        tiny(replicas=0, image="localhost/python:unversioned"),
         ("not a supported Valkey", "no valkey-server"),
     ),
     "value-that-the-server-rejects": (

@@ -135,7 +135,7 @@ def test_bad_image_stops_the_rollout_and_is_reverted(deployment: GroupPair, kube
     deployment.assert_nothing_lost()
 
 
-def test_upgrade_from_8_1_to_9_1(deployment: GroupPair, kube: Kube) -> None:
+def test_upgrade_from_8_1(deployment: GroupPair, kube: Kube) -> None:
     scaled = deployment.with_replicas(2)
     before = primaries(scaled)
     steps.upgrade(deployment)

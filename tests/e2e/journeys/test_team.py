@@ -19,13 +19,14 @@ from tests.e2e.harness.certificates import SECRET, TlsSecret, await_renewed, ser
 from tests.e2e.harness.client import Client, service
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
-from tests.e2e.harness.environment import CHECKOUT
+from tests.e2e.harness.environment import CHECKOUT, VERSION
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks, passwords
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.rbac import write_deployer_kubeconfig
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import steps
+from valkey_components.config.versions import RELEASES
 
 PROGRAM = '''
 """An application's program. It has a module named `components`, which must not clash with the package."""
@@ -54,7 +55,7 @@ ROUND_TRIP_S = 0.05
 NOT_BLOCKED = {"key": "blocked", "operator": "DoesNotExist"}
 #: `agent: {}` selects the default agent image, which the other journeys replace with one that starts faster.
 COMMON: dict[str, Any] = {
-    "version": "9.1.5",
+    "version": RELEASES[VERSION],
     "replicas": 1,
     "agent": {},
     "exporter": {},

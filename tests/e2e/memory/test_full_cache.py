@@ -181,7 +181,8 @@ def test_greedy_clients_and_fragmentation(sandbox: Sandbox) -> None:
 
 def test_status_and_preview_warn_of_a_long_stall(sandbox: Sandbox) -> None:
     config = {"maxmemory-policy": "allkeys-lru", "maxmemory": "722mb"}
-    cache = deploy_full_cache(sandbox, "replica", resources={"limits": {"memory": "1Gi"}}, config=config)
+    # The estimate is only for a server that forks.
+    cache = deploy_full_cache(sandbox, "replica", version="9.1", resources={"limits": {"memory": "1Gi"}}, config=config)
     stack, name, (primary, _) = cache.instance.stack, cache.instance.name, cache.roles()
     for first in range(0, 4600, 100):
         script = f"for n = {first}, {first + 99} do server.call('set', n, string.rep('x', 1e5)) end"
