@@ -20,6 +20,7 @@ from tests.unit.kube.pod_builders import labels
 from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.cli.lookup import FoundInstance
+from valkeyctl.cli.roles import switchover
 from valkeyctl.cli.roles.replacement import replace_member
 from valkeyctl.cli.roles.session import open_session
 from valkeyctl.cli.roles.switchover import SwitchoverOptions, switch_over
@@ -117,6 +118,21 @@ def test_group_switches_over_and_back_without_loss(mode, monkeypatch):
         assert cli.promotions() == expected, pods.logs()
         assert "being deleted" in cli.history()[-1].message
         assert not pods.forbidden_requests()
+
+
+def test_switchover_succeeds_although_it_closes_all_connections_of_the_command(monkeypatch):
+    """A Sentinel closes the clients of each server that it reconfigures."""
+    request = switchover._request
+
+    def request_and_close(*arguments):
+        request(*arguments)
+        for member in pods.pods:
+            pods.execute(member, "CLIENT", "KILL", "USER", pods.dialer.credentials.user)
+
+    monkeypatch.setattr(switchover, "_request", request_and_close)
+    with formed_group(NEWEST, MANUAL, replicas=1) as (pods, _):
+        group_cli(pods, monkeypatch).switchover(to=SECOND)
+        assert pods.primaries() == [SECOND]
 
 
 def test_primary_is_replaced_after_a_switchover_and_a_blocked_one_is_named(monkeypatch):

@@ -4,7 +4,7 @@ Each request can cost a round trip between continents. Independent reads are the
 connection to each server is kept throughout.
 """
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
@@ -23,7 +23,7 @@ from valkeyctl.dataplane.model import ClusterSpec, Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import query_members
-from valkeyctl.dataplane.view import ClusterView, Unreachable
+from valkeyctl.dataplane.view import ClusterView, Unreachable, UnreachableReason
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.snapshot import Snapshot, prefetching
 from valkeyctl.kube.avoided_nodes import read_avoided_nodes, read_cordoned_nodes, read_recorded_nodes
@@ -111,12 +111,11 @@ class Session:
             leaving = discovery.members_from_shard(desired.shards)
             layout = planned_layout(desired.shards)
             spec = ClusterSpec(instance, desired.shards, desired.replicas, layout, formed=True, leaving=leaving)
-            nodes = observe_over(self.pool, spec, discovery())
-            self._require_response(nodes)
+            nodes = self._query(lambda: observe_over(self.pool, spec, discovery()))
             return ObservedCluster(spec, nodes, desired.extra_members)
         group = ReplicationSpec(instance, desired.replicas, formed=True, external=desired.announced)
-        view = ReplicationView(instance, query_members(self.pool, group.members, discovery()), external=group.external)
-        self._require_response(view)
+        members = partial(query_members, self.pool, group.members, discovery())
+        view = self._query(lambda: ReplicationView(instance, members(), external=group.external))
         return ObservedGroup(group, view, desired.extra_members)
 
     def observe_elected(self) -> ObservedInstance:
@@ -126,6 +125,15 @@ class Session:
         observed, _ = observe_group(self.snapshot, self.dialer, self.transport)
         self._require_response(observed.view)
         return ObservedGroup(observed.spec, observed.view, self.found.desired.extra_members)
+
+    def _query[View: ClusterView | ReplicationView](self, observe: Callable[[], View]) -> View:
+        """Call `observe`, and again if a kept connection was closed, as a demotion or a Sentinel does to all."""
+        view = observe()
+        reasons = (one.reason for one in view.missing.values() if isinstance(one, Unreachable))
+        if UnreachableReason.CONNECT_FAILED in reasons:
+            view = observe()
+        self._require_response(view)
+        return view
 
     def _require_response(self, view: ClusterView | ReplicationView) -> None:
         """Raise UnreachableError if no server has responded. The cause is then often on this side, such as RBAC."""
