@@ -18,7 +18,7 @@ from dev.bench.table import Row, report
 from dev.local.toolchain.servers import cli
 from tests.dataplane.servers import NEWEST, PORT, VERSIONS, Server
 from tests.integration.restore.harness import PASSWORD, JobPod, info, running, scratch_server, source, store_backup
-from valkeyctl.dataplane.connection.wire import encode
+from valkeyctl.backup.connection import encode
 from valkeyctl.dataplane.info import key_count
 
 BACKUP_RATIO, RESTORE_RATIO = 2.0, 1.0

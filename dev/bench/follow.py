@@ -25,8 +25,7 @@ from tests.dataplane.servers import NEWEST, PORT
 from tests.integration.restore.following import FollowJob
 from tests.integration.restore.harness import PASSWORD, JobPod, Servers, running, source
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.backup.connection import Connection
-from valkeyctl.dataplane.connection.wire import encode
+from valkeyctl.backup.connection import Connection, encode
 from valkeyctl.kube.records.follow import Goal
 
 SHARDS = 3

@@ -15,11 +15,10 @@ from queue import SimpleQueue
 from typing import Any
 from urllib.parse import urlsplit
 
-import valkey
 import yaml
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
-from valkeyctl.dataplane.connection.wire import open_tcp
+from valkeyctl.dataplane.connection.wire import ServerConnection, open_tcp
 from valkeyctl.dataplane.model import Endpoint
 
 LOOPBACK = "127.0.0.1"
@@ -125,7 +124,7 @@ class DistantDialer:
         """Return the credentials of the direct dialer."""
         return self._direct.credentials
 
-    def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
+    def dial(self, endpoint: Endpoint, timeout_s: float) -> ServerConnection:
         """Connect through the server's relay. See `Dialer.dial`."""
         server = (endpoint.address, endpoint.port)
         with self._lock:

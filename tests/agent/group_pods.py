@@ -24,8 +24,9 @@ from tests.support.prerequisites import PRIVATE_MOUNTS
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components.manifests import rbac
 from valkeyctl.agent.env import HOSTS_VARIABLE
-from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView

@@ -8,8 +8,9 @@ from contextlib import suppress
 from tests.agent.pods import PASSWORD
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.server.client import Command, RawErrorReply, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
+from valkeyctl.dataplane.connection.wire import Command, RawErrorReply
 
 
 class Client(Background):

@@ -15,8 +15,9 @@ from tests.support.core import each_version
 from tests.support.desired_states import group_state
 from valkey_components.args.users import User, user_specs
 from valkeyctl.agent.files import USERS
-from valkeyctl.agent.server.client import RawErrorReply, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
+from valkeyctl.dataplane.connection.wire import RawErrorReply
 from valkeyctl.kube.records.serialization import encode
 
 AOF = {"appendonly": "yes", "appendfsync": "always"}

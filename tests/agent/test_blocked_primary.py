@@ -10,8 +10,9 @@ from tests.agent.group_pods import FIRST
 from tests.agent.pods import Pods, eventually
 from tests.dataplane.servers import PORT
 from tests.support.passwords import SYSTEM_PASSWORDS
-from valkeyctl.agent.server.client import Reply, ServerConnection, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import ADMIN
+from valkeyctl.dataplane.connection.wire import Reply, ServerConnection
 
 BLOCK_S = {"failover": 8, "cluster": 11}
 """Long enough for a failover. A node pings the others only every 2.5 s, so a cluster needs longer."""

@@ -14,8 +14,9 @@ from tests.dataplane.servers import PORT
 from tests.support.core import VERSION_PARAMS
 from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.failover.lease import activity
-from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, connect_authenticated, info_fields
+from valkeyctl.agent.server.client import connect_authenticated, info_fields
 from valkeyctl.dataplane.auth.acl import ADMIN
+from valkeyctl.dataplane.connection.wire import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.replication.model import INFO_WITH_COMMANDS, NO_PRIMARY
 from valkeyctl.dataplane.server_info import ServerInfo
 

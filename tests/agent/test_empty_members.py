@@ -26,9 +26,10 @@ from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler
 from valkeyctl.agent.peers.dns import DnsCache
-from valkeyctl.agent.server.client import RawErrorReply, Reply, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.datadir import AOF_DIRECTORY
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR
+from valkeyctl.dataplane.connection.wire import RawErrorReply, Reply
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done, Plan

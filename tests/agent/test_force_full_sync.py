@@ -3,7 +3,7 @@
 from tests.dataplane.replication_group import FIRST, SECOND, ReplicationGroup, spec_of
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.config.sync import force_full_sync
-from valkeyctl.agent.server.client import ServerConnection
+from valkeyctl.dataplane.connection.wire import ServerConnection
 
 
 def test_full_sync_discards_writes_made_on_replica(version: str) -> None:

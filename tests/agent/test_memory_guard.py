@@ -22,9 +22,10 @@ from tests.support.core import core_on_newest
 from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
 from valkeyctl.agent.memory.state import PROGRESS_S
-from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.cli.memory import guard_conditions
 from valkeyctl.dataplane.auth.acl import ADMIN, REPLICATION
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ServerView

@@ -19,8 +19,8 @@ from tests.agent.scraping import promotions
 from tests.dataplane.servers import PORT
 from tests.support.core import each_version
 from tests.support.desired_states import group_state
-from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.auth.acl import OPERATOR
+from valkeyctl.dataplane.connection.wire import Command
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import request_switchover
 

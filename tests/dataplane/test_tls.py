@@ -56,7 +56,7 @@ def test_mutual_tls_succeeds_if_certificate_has_pod_name(tmp_path: Path) -> None
     server.verify_mode = ssl.CERT_REQUIRED
     with listening(server) as endpoint:
         client = dialer(authority).dial(endpoint, 5)
-        assert client.execute_command("PING") == b"OK"
+        assert client.execute(("PING",)) == [b"OK"]
         client.close()
 
 

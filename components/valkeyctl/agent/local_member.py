@@ -15,11 +15,12 @@ from valkeyctl.agent.files import replace_file
 from valkeyctl.agent.ipc import START_DIR, IpcChannel, KillSwitch
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server import client
-from valkeyctl.agent.server.client import BorrowedConnection, MalformedReplyError, ServerConnection
+from valkeyctl.agent.server.client import BorrowedConnection
 from valkeyctl.agent.server.files import ServerFiles
 from valkeyctl.agent.server.monitor import PollQuery, ServerPoller
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.api.client import Api, connect

@@ -10,8 +10,9 @@ from typing import Protocol
 from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError, Reply, ServerConnection, info_fields
+from valkeyctl.agent.server.client import KeptConnection, info_fields
 from valkeyctl.dataplane.auth.acl import SENTINEL
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, Reply, ServerConnection
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_CLIENTS as _CLIENTS
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
 from valkeyctl.kube.labels import FAILOVER

@@ -1,20 +1,18 @@
 """The connection over which keys are copied, and the errors of a copy.
 
-The Job's bundle can contain only pure Python, in which valkey-py needs several times longer to encode and parse the
-commands of a key than the servers need to run them. This connection therefore uses `wire`, and accepts commands
-that are already encoded.
+It opens and authenticates a `ServerConnection`, and then encodes and parses RESP2 by itself, because valkey-py is too
+slow for the commands of every key (ADR 1). Source: https://valkey.io/topics/protocol/.
 """
 
 import select
-import socket
 import ssl
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, BinaryIO, NoReturn, Self, cast
 
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.connection.client import Command
-from valkeyctl.dataplane.connection.wire import encode, open_tcp, read_replies
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, ServerConnection, socket_handshake
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import one_line
@@ -23,20 +21,9 @@ CONNECT_TIMEOUT_S = 10.0
 REPLY_TIMEOUT_S = 120.0
 """Seconds to wait for a reply. `DUMP` and `RESTORE` of a key with millions of elements take many seconds."""
 
+_BULK, _INTEGER, _ARRAY, _SIMPLE, _ERROR = b"$:*+-"
 _OK = b"+OK\r\n"
 _BUFFER_BYTES = 1 << 18
-#: The error codes of a failover, a slot migration, a restart or a long script.
-_TRANSIENT_CODES = {
-    "ASK",
-    "BUSY",
-    "CLUSTERDOWN",
-    "LOADING",
-    "MASTERDOWN",
-    "MOVED",
-    "NOREPLICAS",
-    "READONLY",
-    "TRYAGAIN",
-}
 
 
 class UnavailableError(ValkeyctlError):
@@ -57,6 +44,12 @@ class RejectedError(PermanentError):
         self.code = reply.partition(" ")[0]
 
 
+def encode(command: Sequence[str | int | bytes]) -> bytes:
+    """Return a command as a RESP array of strings, for `Connection.send`."""
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+
+
 class Connection:
     """One connection to one server, for one thread. It never reconnects, and is unusable after any error.
 
@@ -66,13 +59,13 @@ class Connection:
         name: How messages refer to the server, such as "the source redis:6379".
     """
 
-    def __init__(self, name: str, connected: socket.socket, *, remedy: str) -> None:
-        """Take ownership of a connected socket. `remedy` is the fix to suggest if the connection fails."""
+    def __init__(self, name: str, link: ServerConnection, *, remedy: str) -> None:
+        """Take ownership of a new connection. `remedy` is the fix to suggest if the connection fails."""
         self.name = name
         self._remedy = remedy
-        self._socket = connected
-        connected.settimeout(REPLY_TIMEOUT_S)
-        self._reader = cast("BinaryIO", connected.makefile("rb", _BUFFER_BYTES))
+        self._link = link
+        link.stream.settimeout(REPLY_TIMEOUT_S)
+        self._reader = cast("BinaryIO", link.stream.makefile("rb", _BUFFER_BYTES))
 
     @classmethod
     def open(
@@ -80,9 +73,7 @@ class Connection:
     ) -> Self:
         """Connect over TCP. With `tls`, raises PermanentError unless the certificate is valid for `server_name`."""
         try:
-            connected = open_tcp(address, port, CONNECT_TIMEOUT_S)
-            if tls is not None:
-                connected = tls.wrap_socket(connected, server_hostname=server_name)
+            link = ServerConnection(address, port, CONNECT_TIMEOUT_S, socket_handshake(tls, server_name))
         except ssl.SSLCertVerificationError as error:
             raise PermanentError(
                 f"the TLS certificate of {name} is not trusted",
@@ -91,7 +82,14 @@ class Connection:
             ) from error
         except OSError as error:
             raise UnavailableError(f"cannot connect to {name}", cause=_describe(error), remedy=remedy) from error
-        return cls(name, connected, remedy=remedy)
+        return cls(name, link, remedy=remedy)
+
+    def authenticate(self, password: str | bytes, user: str | None) -> None:
+        """Send `AUTH`, which must be the first command."""
+        with self._translating_errors():
+            refusal = self._link.authenticate(password, user)
+        if refusal is not None:
+            self._raise_reply(refusal.text)
 
     def call(self, command: Command) -> Any:
         """Send one command and return its reply."""
@@ -106,7 +104,7 @@ class Connection:
         """Send encoded commands without reading their replies."""
         # A server closes the connection after a protocol error. The next read returns that error, which is more useful.
         with self._translating_errors(), suppress(BrokenPipeError, ConnectionResetError):
-            self._socket.sendall(commands)
+            self._link.stream.sendall(commands)
 
     def read(self) -> Any:
         """Return the next reply: bytes, an integer, None or a list of those."""
@@ -116,7 +114,7 @@ class Connection:
         """Return the next `count` replies."""
         with self._translating_errors():
             # A `DUMP` payload has no size limit.
-            return read_replies(self._reader, count, self._raise_reply)
+            return self._read_replies(count)
 
     def expect_ok(self, count: int) -> None:
         """Read `count` replies that must all be `OK`. Much faster than `read_many`."""
@@ -135,18 +133,45 @@ class Connection:
 
     def has_reply(self, timeout_s: float) -> bool:
         """Wait until the reply to the only outstanding command starts to arrive, and return whether it has."""
-        return bool(select.select([self._socket], [], [], timeout_s)[0])
+        return bool(select.select([self._link], [], [], timeout_s)[0])
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self._reader.close()
-        self._socket.close()
+        self._link.close()
+
+    def _read_replies(self, count: int) -> list[Any]:
+        reader = self._reader
+        replies: list[Any] = []
+        for _ in range(count):
+            line = reader.readline()
+            if line[-1:] != b"\n":
+                raise EOFError("end of stream")
+            kind = line[0]
+            value = line[1:-2]
+            if kind == _INTEGER:
+                replies.append(int(value))
+            elif value == b"-1" and kind in (_BULK, _ARRAY):
+                replies.append(None)
+            elif kind == _BULK and (size := int(value)) >= 0:
+                replies.append(reader.read(size))
+                if reader.read(2) != b"\r\n":
+                    raise EOFError("end of stream")
+            elif kind == _ARRAY:
+                replies.append(self._read_replies(int(value)))
+            elif kind == _SIMPLE:
+                replies.append(value)
+            elif kind == _ERROR:
+                self._raise_reply(value.decode(errors="replace"))
+            else:
+                raise ValueError("unknown type of reply")
+        return replies
 
     def _raise_reply(self, text: str) -> NoReturn:
         reply = one_line(text)
-        if reply.partition(" ")[0] in _TRANSIENT_CODES:
+        if RawErrorReply(reply).is_transient:
             raise UnavailableError(
                 f"{self.name} is not available",
                 cause=reply,
@@ -162,9 +187,10 @@ class Connection:
             raise UnavailableError(
                 f"the connection to {self.name} failed", cause=_describe(error), remedy=self._remedy
             ) from error
-        except ValueError as error:
+        except (ValueError, MalformedReplyError) as error:
             raise PermanentError(f"{self.name} does not use the Valkey protocol", remedy=self._remedy) from error
 
 
 def _describe(error: OSError | EOFError) -> str:
-    return "closed by the server" if isinstance(error, EOFError) else error.strerror or str(error)
+    cause = error.__cause__ or error
+    return (cause.strerror or str(cause)) if isinstance(cause, OSError) else "closed by the server"

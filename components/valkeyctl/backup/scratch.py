@@ -4,7 +4,6 @@ It runs the instance's image and modules, so it decodes exactly the values that 
 on a Unix socket, in a directory that it shares with the Job's container.
 """
 
-import socket
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -12,12 +11,12 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from valkeyctl.agent.server.rdb import RDB_HEADER_BYTES
-from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
+from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError, encode
 from valkeyctl.backup.dataset import encoding_settings
 from valkeyctl.backup.dumps import require_dump
 from valkeyctl.backup.report import PROGRESS_INTERVAL_S, PermanentError, Throttle
 from valkeyctl.backup.storage import CHUNK_BYTES
-from valkeyctl.dataplane.connection.wire import encode
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import directive, loadmodule_directive
 from valkeyctl.dataplane.wait import Poll
@@ -120,14 +119,12 @@ class Scratch:
     def _connect(self) -> Connection:
         failure = None
         for _ in Poll(_NAME, START_TIMEOUT_S, 0.1):
-            unix = socket.socket(socket.AF_UNIX)
             try:
-                unix.connect(str(self.directory / _SOCKET))
+                link = ServerConnection(str(self.directory.absolute() / _SOCKET), 0, START_TIMEOUT_S)
             except OSError as error:
-                unix.close()
                 failure = error
             else:
-                return Connection(_NAME, unix, remedy=_MEMORY_REMEDY)
+                return Connection(_NAME, link, remedy=_MEMORY_REMEDY)
         raise PermanentError(
             f"{_NAME} did not start",
             cause=_log_since(self.directory / _LOG, 0) or str(failure),

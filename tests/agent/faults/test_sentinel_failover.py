@@ -11,8 +11,8 @@ from tests.dataplane.servers import PORT
 from tests.support.core import core_on_newest, each_version
 from tests.support.overrides import override, put_overrides
 from valkeyctl.agent.reconcile.replication import TIMEOUT_S
-from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.auth.acl import SENTINEL
+from valkeyctl.dataplane.connection.wire import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.desired_state import desired_state_path
 from valkeyctl.kube.records.overrides import OverrideKind

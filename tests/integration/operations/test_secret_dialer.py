@@ -35,7 +35,7 @@ def test_dialer_uses_old_or_new_password_per_server(fake: FakeApi) -> None:
 
         def authenticates(member: Member) -> bool:
             with dialer.dial(endpoints[member], 5.0) as client:
-                return bool(client.execute_command("PING"))
+                return client.execute(("PING",)) == [b"PONG"]
 
         assert authenticates(FIRST)
         group.execute(SECOND, "CONFIG", "SET", "requirepass", "changed")

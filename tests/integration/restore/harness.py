@@ -19,7 +19,6 @@ from tests.dataplane.servers import NEWEST, PORT, REDIS, Server, binary, new_add
 from tests.support.certificates import Authority
 from tests.support.process_logs import LOGS
 from tests.support.timeouts import TIMEOUT_S, wait_until
-from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.backup import bootstrap, main, sources
 from valkeyctl.backup.creation.create import BackupRun
 from valkeyctl.backup.dataset import Dataset
@@ -32,6 +31,7 @@ from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.cluster.slots.layout import equal_layout
 from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.connection.wire import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Endpoint, Member

@@ -29,11 +29,11 @@ from tests.integration.restore.harness import (
 )
 from tests.support import example_module
 from tests.support.timeouts import TIMEOUT_S, wait_until
-from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.backup.report import EXIT_PERMANENT, Reporter
 from valkeyctl.backup.restore import rdb
 from valkeyctl.backup.restore.counts import Tally
 from valkeyctl.backup.scratch import Scratch
+from valkeyctl.dataplane.connection.wire import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 
 RESTORE = ("restore", "--backup", "latest")

@@ -35,7 +35,6 @@ from tests.integration.restore.harness import (
 from tests.support.certificates import Authority
 from tests.support.timeouts import TIMEOUT_S, wait_until
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.backup.follow.cutover import Cutover, MismatchError
 from valkeyctl.backup.follow.mirror import Mirror, Sides, open_mirror
 from valkeyctl.backup.follow.rules import command_calls
@@ -44,6 +43,7 @@ from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.restore.target import Instance
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.model import Address
 from valkeyctl.kube.records.follow import Goal, write_follow_request
 

@@ -8,13 +8,8 @@ import pytest
 
 from tests.support.timeouts import TIMEOUT_S, wait_until
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.server.client import (
-    MalformedReplyError,
-    RawErrorReply,
-    Reply,
-    ServerConnection,
-    connect_authenticated,
-)
+from valkeyctl.agent.server.client import connect_authenticated
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, Reply, ServerConnection
 
 Serve = Callable[[Callable[[bytes], bytes | None]], Scripted]
 

@@ -13,8 +13,8 @@ from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown, failover_disabled
 from valkeyctl.agent.failover.switchover import SwitchoverRequest
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.dataplane.connection.wire import ServerConnection
 
 YES = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$3\r\nyes\r\n"
 NO = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$2\r\nno\r\n"

@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.certificates import Authority
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.tls import mounted_certificates, tls_handshake
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.model import Member
 
 DOMAIN = "c-headless.n.svc"

@@ -23,9 +23,9 @@ from tests.unit.agent.fakes import (
 from valkeyctl.agent.local_member import ReservedConnection
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, ONLY_COPY_FILE, BusyServerGuard, cluster_copy, has_group_copy
-from valkeyctl.agent.server.client import RawErrorReply, Reply, ServerConnection
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY
+from valkeyctl.dataplane.connection.wire import RawErrorReply, Reply, ServerConnection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role

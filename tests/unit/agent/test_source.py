@@ -11,12 +11,11 @@ import pytest
 from tests.support.timeouts import TIMEOUT_S
 from valkeyctl.agent.local_member import StreamCredit
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.source.follower import designated_replica
 from valkeyctl.agent.source.relay import Relay
 from valkeyctl.agent.source.report import capacity_problem, incompatibility, link_problem
 from valkeyctl.agent.source.session import MAX_FULL_SYNCS, Position, RetryLimit, SourceSample, divergence
-from valkeyctl.dataplane.connection.wire import encode
+from valkeyctl.dataplane.connection.wire import ServerConnection, encode
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import History

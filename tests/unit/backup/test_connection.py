@@ -6,6 +6,7 @@ import pytest
 
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
 from valkeyctl.backup.report import PermanentError
+from valkeyctl.dataplane.connection.wire import ServerConnection
 
 
 @pytest.mark.parametrize("method", ["read_many", "expect_ok"])
@@ -22,6 +23,7 @@ def test_failure_says_whether_another_attempt_may_succeed(method: str, sent: byt
     ours, server = socket.socketpair()
     with server:
         server.sendall(sent)
-    with Connection("the source", ours, remedy="") as connection, pytest.raises(expected) as raised:
+    link = ServerConnection("", 0, 1, open_stream=lambda *_: ours)
+    with Connection("the source", link, remedy="") as connection, pytest.raises(expected) as raised:
         getattr(connection, method)(2)
     assert raised.type is expected

@@ -5,7 +5,6 @@ import threading
 import time
 
 import pytest
-from valkey import exceptions as valkey_errors
 
 from tests.support.operation import ProgressLog
 from tests.support.timeouts import LONG_WAIT_S, TIMEOUT_S, wait_until
@@ -17,6 +16,7 @@ from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer, translate_error, translating_errors
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.connection.tls import Certificates
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
@@ -97,22 +97,12 @@ def test_work_is_not_started_after_connecting_has_timed_out(clock: Clock) -> Non
 @pytest.mark.parametrize(
     ("error", "kind"),
     [
-        (valkey_errors.AuthenticationError("invalid username-password pair"), errors.AuthFailedError),
-        (valkey_errors.ResponseError("WRONGPASS invalid"), errors.AuthFailedError),
-        (valkey_errors.ResponseError("NOAUTH Authentication required."), errors.AuthFailedError),
-        (
-            valkey_errors.NoPermissionError("User x has no permissions to run the 'info' command"),
-            errors.NoPermissionError,
-        ),
-        (valkey_errors.BusyLoadingError("loading"), errors.LoadingError),
-        (valkey_errors.ResponseError("ERR unknown command"), errors.ReplyError),
-        (valkey_errors.TimeoutError("Timeout reading from socket"), errors.ReplyTimeoutError),
         (TimeoutError("timed out"), errors.ReplyTimeoutError),
-        (valkey_errors.ConnectionError("Error 111 connecting"), errors.ConnectFailedError),
+        (OSError(113, "No route to host"), errors.ConnectFailedError),
         (ConnectionResetError("reset"), errors.ConnectFailedError),
         (ConnectionRefusedError(111, "Connection refused"), errors.NotListeningError),
         (ssl.SSLCertVerificationError("self-signed certificate"), errors.ConnectFailedError),
-        (valkey_errors.InvalidResponse("Protocol Error"), errors.InvalidReplyError),
+        (MalformedReplyError("the reply is not valid RESP"), errors.InvalidReplyError),
         (ValueError("invalid literal"), errors.InvalidReplyError),
     ],
 )

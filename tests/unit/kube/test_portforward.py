@@ -10,7 +10,6 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-import valkey
 from valkey._parsers import _LibvalkeyParser
 from valkey.connection import AbstractConnection, DefaultParser
 
@@ -242,10 +241,10 @@ def test_valkey_client_works_and_raises_connection_error_on_close() -> None:
     with serving(_fake_valkey) as server:
         dialer = PortForwardDialer(api_of(server), "valkey", RIGHT)
         client = dialer.dial(ENDPOINT, LONG_WAIT_S)
-        assert client.ping()
+        assert client.execute(("PING",)) == [b"PONG"]
         began = time.monotonic()
-        with pytest.raises(valkey.exceptions.ConnectionError):
-            client.get("key")
+        with pytest.raises(ConnectionResetError):
+            client.execute(("GET", "key"))
         assert time.monotonic() - began < TIMEOUT_S
 
 
@@ -255,7 +254,8 @@ def test_valkey_client_works_where_libvalkey_is_the_default_parser(monkeypatch: 
     defaults = tuple(_LibvalkeyParser if value is DefaultParser else value for value in constructor.__defaults__)
     monkeypatch.setattr(constructor, "__defaults__", defaults)
     with serving(_fake_valkey) as server:
-        assert PortForwardDialer(api_of(server), "valkey", RIGHT).dial(ENDPOINT, LONG_WAIT_S).ping()
+        client = PortForwardDialer(api_of(server), "valkey", RIGHT).dial(ENDPOINT, LONG_WAIT_S)
+        assert client.execute(("PING",)) == [b"PONG"]
 
 
 def test_server_is_verified_by_certifi_if_python_has_no_ca_file(

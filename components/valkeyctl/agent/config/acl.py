@@ -10,7 +10,7 @@ from dataclasses import replace
 from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import AppliedConfig, read_system_secret, read_text, replace_file
-from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
+from valkeyctl.agent.server.client import info_fields
 from valkeyctl.dataplane.auth.acl import (
     DEFAULT,
     REPLICATION,
@@ -24,6 +24,7 @@ from valkeyctl.dataplane.auth.acl import (
     server_rules,
 )
 from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX
+from valkeyctl.dataplane.connection.wire import RawErrorReply, ServerConnection
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 ACL_FILE = "users.acl"

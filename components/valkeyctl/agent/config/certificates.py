@@ -7,9 +7,9 @@ from pathlib import Path
 
 from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.files import read_consistent
-from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.agent.server.tls import read_certificate_files
 from valkeyctl.dataplane.connection.tls import verify_certificates
+from valkeyctl.dataplane.connection.wire import RawErrorReply, ServerConnection
 
 _TLS_FILES = (
     "tls-cert-file",

@@ -13,9 +13,10 @@ from valkeyctl.agent.config.watches import Watches
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import read_system_secret
 from valkeyctl.agent.local_member import LocalMember, PodEvents
-from valkeyctl.agent.server.client import MalformedReplyError, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.dataplane.auth.acl import OPERATOR, listed_hashes
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.model import Address
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError, KubeError

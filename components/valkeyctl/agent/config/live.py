@@ -4,7 +4,8 @@ import math
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
+from valkeyctl.agent.server.client import info_fields
+from valkeyctl.dataplane.connection.wire import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, LOAN_DIRECTIVES, MAXMEMORY, OUTPUT_BUFFER_LIMIT, MemoryBudget
 from valkeyctl.dataplane.server_info import ServerInfo

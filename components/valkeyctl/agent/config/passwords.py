@@ -19,10 +19,11 @@ from valkeyctl.agent.files import SERVER_USERS, AppliedConfig, Passwords
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, listed_hashes, password_hash
 from valkeyctl.dataplane.auth.system_secret import GRACE_S, SystemSecret
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 

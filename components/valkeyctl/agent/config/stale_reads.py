@@ -9,8 +9,8 @@ from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.live import ConfigSetError, config_set
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.settings import STALE_READS_DIRECTIVE, read_directives
 
 SOURCE = "config"

@@ -35,9 +35,10 @@ from valkeyctl.agent.config.watches import Watches
 from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig
 from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, replication_info
+from valkeyctl.agent.server.client import replication_info
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.dataplane.directives.eviction import EVICTION_DIRECTIVES
 from valkeyctl.dataplane.memory_budget import MAXMEMORY
 from valkeyctl.dataplane.model import one_line

@@ -15,9 +15,10 @@ from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
 from valkeyctl.agent.config.watches import Watches
 from valkeyctl.agent.files import read_shared
 from valkeyctl.agent.local_member import LocalMember, PodEvents
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
+from valkeyctl.agent.server.client import string_reply
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, dry_run_commands, password_hashes
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, Reply, ServerConnection
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import DRIFT_REASON, REFUSED_REASON, SECRET_MISSING_REASON

@@ -16,10 +16,10 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import PING_S, MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Threads
 from valkeyctl.agent.timeouts import DelayStart
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.model import Address, Member
 
 

@@ -12,9 +12,10 @@ from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SwitchoverReques
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember, PodEvents
 from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.peers.shard import other_members, surviving_hosts
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields
+from valkeyctl.agent.server.client import info_fields
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica

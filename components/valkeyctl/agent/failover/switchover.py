@@ -8,8 +8,9 @@ from functools import partial
 
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.server.client import ServerConnection, ServerLink
+from valkeyctl.agent.server.client import ServerLink
 from valkeyctl.agent.server.state import ServerState, in_sync_replicas
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from valkeyctl.agent.memory.reading import Reading
 from valkeyctl.agent.memory.sockets import TICKS_PER_S, unread_bytes
-from valkeyctl.agent.server.client import ServerConnection
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MemoryBudget, with_loan, without_loan
 
 _DISCONNECTIONS = {

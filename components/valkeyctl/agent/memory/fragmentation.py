@@ -2,7 +2,7 @@
 
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.memory.reading import Reading
-from valkeyctl.agent.server.client import ServerConnection
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MemoryBudget
 from valkeyctl.dataplane.settings import read_directives
 

@@ -14,10 +14,11 @@ from valkeyctl.agent.memory.fragmentation import FragmentationCap
 from valkeyctl.agent.memory.reading import Reading, Replica, Usage, read_usage
 from valkeyctl.agent.memory.rules import Action, Cancel, Cause, End, EndReason, Pause, Rewrite, decide
 from valkeyctl.agent.memory.state import State, observe
-from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError
+from valkeyctl.agent.server.client import KeptConnection
 from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.agent.write_pause import WritePause
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.memory_budget import MIB, SYNC_BACKOFF_S, SYNC_DELAY, MemoryBudget, limit_for_fork
 from valkeyctl.kube.labels import MemoryEvent
 

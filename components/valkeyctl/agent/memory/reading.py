@@ -11,8 +11,9 @@ from pathlib import Path
 from valkeyctl.agent.config.live import config_get
 from valkeyctl.agent.ipc import exchange_line
 from valkeyctl.agent.memory.sockets import has_silent_peer
-from valkeyctl.agent.server.client import Reply, ServerConnection, info_fields, string_reply
+from valkeyctl.agent.server.client import info_fields, string_reply
 from valkeyctl.dataplane.auth.acl import REPLICATION
+from valkeyctl.dataplane.connection.wire import Reply, ServerConnection
 from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.info import FORKLESS_FIELD, Memory, parse_client_list, parse_memory
 from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MIB, SYNC_DELAY, MemoryBudget

@@ -8,8 +8,8 @@ from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.dns import DnsCache
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.dataplane.replication.clients import NO_ROUTING

@@ -13,10 +13,11 @@ from contextlib import suppress
 
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.dns import DnsCache, Location, write_hosts
-from valkeyctl.agent.server.client import MalformedReplyError, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import OPERATOR
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.model import DNS_CACHE_S
 from valkeyctl.kube.api.errors import ApiNotFoundError, KubeError
 from valkeyctl.kube.api.objects import Object

@@ -7,10 +7,11 @@ import time
 
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember
 from valkeyctl.agent.member_status import PING_S
-from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError, replication_info
+from valkeyctl.agent.server.client import KeptConnection, replication_info
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.write_pause import Upstream
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.copies import Copy
 from valkeyctl.dataplane.replication.model import is_relay
 from valkeyctl.dataplane.server_info import ServerInfo

@@ -20,10 +20,11 @@ from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.role_labels import RoleLabels
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink, info_fields
+from valkeyctl.agent.server.client import ServerLink, info_fields
 from valkeyctl.agent.server.state import MAX_REPLICA_LAG_S, ServerState, in_sync_replicas
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.clients import MAX_FENCE_S, Routing, close_clients, demote

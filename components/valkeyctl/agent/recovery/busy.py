@@ -22,9 +22,9 @@ from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind

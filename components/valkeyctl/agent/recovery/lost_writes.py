@@ -11,9 +11,10 @@ from dataclasses import dataclass
 
 from valkeyctl.agent.data_loss import report_lost_writes
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember
-from valkeyctl.agent.server.client import MalformedReplyError, replication_info
+from valkeyctl.agent.server.client import replication_info
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.write_pause import Upstream
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Poll
 

@@ -11,8 +11,9 @@ from dataclasses import dataclass
 
 from valkeyctl.agent import counters
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.server.client import MalformedReplyError, replication_info
+from valkeyctl.agent.server.client import replication_info
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 
 Silence = Callable[[ServerState], float]
 """Returns for how many seconds a replica's primary has been silent, or 0 if the silence is within normal bounds.

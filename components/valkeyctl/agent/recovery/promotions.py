@@ -12,8 +12,9 @@ from valkeyctl.agent import history
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.recovery.promotion_counter import CountedPromotion, PromotionCounter, Silence
-from valkeyctl.agent.server.client import MalformedReplyError, replication_info
+from valkeyctl.agent.server.client import replication_info
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.dataplane.server_info import ServerInfo

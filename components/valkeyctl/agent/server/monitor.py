@@ -9,18 +9,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import (
-    Command,
-    MalformedReplyError,
-    RawErrorReply,
-    Reply,
-    ServerConnection,
-    connect_authenticated,
-    string_reply,
-)
+from valkeyctl.agent.server.client import connect_authenticated, string_reply
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.connection.wire import Command, MalformedReplyError, RawErrorReply, Reply, ServerConnection
 from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, OBSERVATION
 
 IDLE_POLL_S = 1.0

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import read_consistent
-from valkeyctl.agent.server.client import TlsHandshake
 from valkeyctl.dataplane.connection.tls import (
     CA_FILE,
     CERT_FILE,
@@ -15,6 +14,7 @@ from valkeyctl.dataplane.connection.tls import (
     client_context,
     verify_certificates,
 )
+from valkeyctl.dataplane.connection.wire import TlsHandshake
 
 #: The last usable certificates in each directory.
 _usable: dict[Path, Certificates] = {}

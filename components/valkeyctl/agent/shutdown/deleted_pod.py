@@ -11,11 +11,11 @@ from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SwitchoverRequest
 from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember
 from valkeyctl.agent.log import ChangeLog
-from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import MAX_ACK_AGE_S, ServerPhase, ServerState
 from valkeyctl.agent.shutdown.prestop import Shutdown
 from valkeyctl.agent.shutdown.rules import is_dispensable
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.watch import ObjectWatch

@@ -9,9 +9,10 @@ from valkeyctl.agent.failover.switchover import SOURCE, SwitchoverRequest
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError, info_fields
+from valkeyctl.agent.server.client import info_fields
 from valkeyctl.agent.shutdown.last_copy import QUERY_S, LastCopyGuard
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.objects import terminating
 from valkeyctl.kube.records.status import read_status

@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import MalformedReplyError, info_fields
+from valkeyctl.agent.server.client import info_fields
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.info import parse_client_list, redirect_count
 
 AGE_RESOLUTION_S = 1

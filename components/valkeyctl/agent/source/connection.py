@@ -2,16 +2,10 @@
 
 import ssl
 from collections.abc import Mapping
-from functools import partial
 
-from valkeyctl.agent.server.client import (
-    MalformedReplyError,
-    RawErrorReply,
-    ServerConnection,
-    info_fields,
-    replication_info,
-)
+from valkeyctl.agent.server.client import info_fields, replication_info
 from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE, load_pair
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, ServerConnection, socket_handshake
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.dataplane.wait import Poll
@@ -36,10 +30,10 @@ def connect(api: Api, namespace: str, source: SourceConfig) -> ServerConnection:
     """
     password = read_password(api, namespace, source)
     context = tls_context(api, namespace, source)
-    handshake = context and partial(context.wrap_socket, server_hostname=source.server_name or source.host)
+    handshake = socket_handshake(context, source.server_name or source.host)
     try:
         link = ServerConnection(source.host, source.port, TIMEOUT_S, handshake)
-        refusal = link.authenticate(password.encode(), source.username or "") if password else None
+        refusal = link.authenticate(password, source.username) if password else None
     except (OSError, MalformedReplyError) as error:
         raise _unreachable(source, error) from error
     if refusal is None:

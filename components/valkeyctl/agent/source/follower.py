@@ -10,10 +10,11 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import PING_S, MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError, replication_info
+from valkeyctl.agent.server.client import replication_info
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.agent.source.session import SourceSession, may_replicate
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind

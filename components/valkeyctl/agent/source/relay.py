@@ -16,8 +16,7 @@ from contextlib import ExitStack, suppress
 from itertools import batched, chain
 
 from valkeyctl.agent.local_member import StreamCredit
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
-from valkeyctl.dataplane.connection.wire import encode
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, ServerConnection, encode
 from valkeyctl.dataplane.model import Address
 
 HANDSHAKE_TIMEOUT_S = 60.0

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError, ServerConnection
+from valkeyctl.agent.server.client import KeptConnection
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.agent.source import connection
 from valkeyctl.agent.source.relay import Relay
@@ -32,6 +32,7 @@ from valkeyctl.agent.source.report import (
 )
 from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.dataplane.connection.tls import context_of, load_pair
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count
 from valkeyctl.dataplane.model import CONSENT_LINE, one_line

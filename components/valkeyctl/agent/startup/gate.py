@@ -19,9 +19,9 @@ from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.client import RecentStatusCache
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.kube.records.desired_state import CommonState
 
 IDLE_WAIT_S = 1.0

@@ -24,7 +24,6 @@ from valkeyctl.agent.reconcile.routing import ClientRouter
 from valkeyctl.agent.recovery.busy import ReplicationBusyGuard
 from valkeyctl.agent.recovery.promotions import PromotionRecorder
 from valkeyctl.agent.reporter import ReplicationStatusReporter, StatusReporter
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.monitor import REPLICATION_POLL
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.shutdown.deleted_pod import DeletedPodShutdown
@@ -34,6 +33,7 @@ from valkeyctl.agent.source.loop import SourceLoop
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import FAILOVER

@@ -60,7 +60,7 @@ def copy_keys(source: ServerState, credentials: Credentials) -> Iterator[bytes]:
             endpoint.pod, endpoint.address, endpoint.port, tls=credentials.tls, server_name=endpoint.host, remedy=remedy
         ) as server:
             if credentials.password:
-                server.call(("AUTH", credentials.user or "default", credentials.password))
+                server.authenticate(credentials.password, credentials.user)
             # Otherwise every key would count as recently used.
             server.call(("CLIENT", "NO-TOUCH", "ON"))
             if source.slots is not None:

@@ -10,13 +10,11 @@ Source: https://valkey.io/topics/replication/ and https://valkey.io/commands/syn
 
 import re
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from io import BufferedReader
 
-from valkey.exceptions import ResponseError
-
-from valkeyctl.dataplane.connection.client import Command, Credentials, translate_reply, translating_errors
-from valkeyctl.dataplane.connection.wire import encode, open_tcp
+from valkeyctl.dataplane.connection.client import Credentials, connect_to, translate_reply, translating_errors
+from valkeyctl.dataplane.connection.wire import RawErrorReply
 from valkeyctl.dataplane.errors import ConnectFailedError, InvalidReplyError
 from valkeyctl.dataplane.model import Endpoint, describe_endpoint
 
@@ -42,22 +40,13 @@ def open_snapshot(
     `version` is the server's own. A client that announces none gets an older RDB format, which cannot hold all types.
     Opening and iterating raise ValkeyctlError, in particular if the transfer ends early.
     """
-    handshake: list[Command] = [
-        *([("AUTH", credentials.user or "default", credentials.password)] if credentials.password else []),
-        # With `rdb-only`, the server buffers no writes for this client, and closes the connection after the snapshot.
-        ("REPLCONF", *(() if via_file else ("capa", "eof")), "rdb-only", "1", "version", version),
-    ]
-    with ExitStack() as stack:
+    with connect_to(endpoint, credentials, READ_TIMEOUT_S) as link, link.stream.makefile("rb") as stream:
         with translating_errors(endpoint):
-            link = stack.enter_context(open_tcp(endpoint.address, endpoint.port, READ_TIMEOUT_S))
-            if (tls := credentials.tls) is not None:
-                link = stack.enter_context(tls.wrap_socket(link, server_hostname=endpoint.host))
-            stream = stack.enter_context(link.makefile("rb"))
+            # With `rdb-only`, the server buffers no writes for this client, and disconnects after the snapshot.
+            link.send(("REPLCONF", *(() if via_file else ("capa", "eof")), "rdb-only", "1", "version", version))
             # Not pipelined, because the server rejects `SYNC` while a reply is pending.
-            for command in handshake:
-                link.sendall(encode(command))
-                _read_line(stream, endpoint)
-            link.sendall(encode(("SYNC",)))
+            _read_line(stream, endpoint)
+            link.send(("SYNC",))
             header = (_FILE_HEADER if via_file else _DISKLESS_HEADER).fullmatch(_read_line(stream, endpoint))
         if header is None:
             raise InvalidReplyError(
@@ -75,7 +64,7 @@ def _read_line(stream: BufferedReader, endpoint: Endpoint) -> bytes:
     if not line:
         raise SnapshotEndedError("the server closed the connection", where=describe_endpoint(endpoint))
     if line.startswith(b"-"):
-        raise translate_reply(ResponseError(line[1:].decode(errors="replace").strip()), endpoint)
+        raise translate_reply(RawErrorReply(line[1:].decode(errors="replace").strip()), endpoint)
     return line
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from valkey.crc import key_slot
 
 from valkeyctl.agent.server.rdb import read_string
-from valkeyctl.backup.connection import UnavailableError
+from valkeyctl.backup.connection import UnavailableError, encode
 from valkeyctl.backup.dataset import MORE_MEMORY
 from valkeyctl.backup.follow.mirror import Batches, Mirror
 from valkeyctl.backup.follow.rules import Info, count_difference, identity_of
@@ -15,7 +15,6 @@ from valkeyctl.backup.restore.counts import Keyspace
 from valkeyctl.backup.restore.field_expiry import VOLATILE_HASH, last_field_expiry
 from valkeyctl.backup.restore.reader import Entry, Expiry, request_entries
 from valkeyctl.backup.restore.target import Target
-from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import key_count
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.replication.model import history_of

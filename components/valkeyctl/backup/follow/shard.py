@@ -6,7 +6,7 @@ Source: https://valkey.io/topics/client-side-caching/, "Broadcasting mode".
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 
-from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
+from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError, encode
 from valkeyctl.backup.follow.rules import Info, counts_expiry_as_change, identity_of, is_written, swap_count
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.counts import Keyspace
@@ -15,7 +15,6 @@ from valkeyctl.backup.restore.source import Source
 from valkeyctl.dataplane.auth.acl import INVALIDATION_CHANNEL, SOURCE_COMMANDS, TRACKING_COMMANDS
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
-from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.server_info import ServerInfo

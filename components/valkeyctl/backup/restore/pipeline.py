@@ -4,11 +4,10 @@ from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from valkeyctl.backup.connection import Connection, RejectedError
+from valkeyctl.backup.connection import Connection, RejectedError, encode
 from valkeyctl.backup.dataset import MORE_MEMORY, OVERDRAFT_RATIO
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.connection.client import Command
-from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import FORKLESS_FIELD, listed_replicas
 from valkeyctl.dataplane.memory_budget import MIB, limit_for
 from valkeyctl.dataplane.reconcile.progress import format_bytes

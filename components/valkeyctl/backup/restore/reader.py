@@ -4,8 +4,7 @@ import time
 from collections.abc import Iterator, Mapping
 from enum import Enum
 
-from valkeyctl.backup.connection import Connection
-from valkeyctl.dataplane.connection.wire import encode
+from valkeyctl.backup.connection import Connection, encode
 from valkeyctl.dataplane.info import minor_version_tuple
 
 Entry = tuple[bytes, int, bytes]

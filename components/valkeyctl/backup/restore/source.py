@@ -146,8 +146,7 @@ class Source:
         if self.password is None and not self.user:
             return
         try:
-            # Servers before Redis 6.0 accept no user name.
-            connection.call(("AUTH", self.user, self.password or b"") if self.user else ("AUTH", self.password or b""))
+            connection.authenticate(self.password or b"", self.user)
         except RejectedError as error:
             # Other replies may quote the password, as that of a server without `AUTH` does.
             cause = error.cause if error.code == "WRONGPASS" else "it has another password, or none"

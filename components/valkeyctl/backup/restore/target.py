@@ -7,7 +7,7 @@ from typing import Any
 
 from valkey.crc import key_slot
 
-from valkeyctl.backup.connection import REPLY_TIMEOUT_S, Connection, RejectedError, UnavailableError
+from valkeyctl.backup.connection import REPLY_TIMEOUT_S, Connection, RejectedError, UnavailableError, encode
 from valkeyctl.backup.dataset import missing_database
 from valkeyctl.backup.restore.pieces import PIECE_BYTES
 from valkeyctl.backup.restore.pipeline import Pipeline, explaining_rejections
@@ -16,7 +16,6 @@ from valkeyctl.dataplane.auth.acl import NO_EVICT
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS, SlotSet, coverage_problem
 from valkeyctl.dataplane.connection.client import Command, Credentials
-from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.wait import Poll
 
@@ -88,7 +87,7 @@ class Instance:
             remedy=_CHECK_STATUS,
         ) as connection:
             try:
-                connection.call(("AUTH", login.user or "", login.password or ""))
+                connection.authenticate(login.password or "", login.user)
             except RejectedError as error:
                 # After a rotation, the kubelet needs a moment to update the mounted password.
                 raise UnavailableError(

@@ -8,7 +8,7 @@ from typing import Any
 
 from valkey.crc import key_slot
 
-from valkeyctl.backup.connection import Connection
+from valkeyctl.backup.connection import Connection, encode
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.report import PermanentError, Reporter, Throttle
 from valkeyctl.backup.restore.counts import Info, Keyspace, Tally, library_count
@@ -19,7 +19,6 @@ from valkeyctl.backup.restore.rdb import KEY_OVERHEAD, Batch, RdbFile, Record
 from valkeyctl.backup.restore.reader import BATCH_BYTES, DUMP, Entry, Expiry, read_database
 from valkeyctl.backup.restore.target import Instance, Primary
 from valkeyctl.backup.scratch import ScratchFile
-from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes

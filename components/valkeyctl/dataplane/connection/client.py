@@ -1,31 +1,32 @@
-"""The Valkey client on valkey-py: dialers, pipelines and error translation."""
+"""The data plane's use of a `ServerConnection`: credentials, dialers, and errors that name the Pod and the fix."""
 
 import re
-import socket
 import ssl
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, Protocol, cast
-
-import valkey
-from valkey import exceptions as valkey_errors
-from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # The version is pinned exactly.
-from valkey.connection import Connection, ConnectionPool
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import NO_EVICT, OPERATOR
 from valkeyctl.dataplane.connection.tls import Certificates, client_context
-from valkeyctl.dataplane.connection.wire import open_tcp
+from valkeyctl.dataplane.connection.wire import (
+    MalformedReplyError,
+    RawErrorReply,
+    ServerConnection,
+    StreamOpener,
+    TlsHandshake,
+    open_socket,
+    socket_handshake,
+)
 from valkeyctl.dataplane.errors import ConnectFailedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, describe_endpoint, one_line
 
-_AUTH_REPLY = re.compile(
-    r"^(NOAUTH|WRONGPASS|ERR AUTH|ERR invalid password|AUTH <password> called|invalid username)", re.I
-)
+_AUTH_REPLY = re.compile(r"NOAUTH|WRONGPASS|ERR (AUTH <password> called|invalid password|invalid username)", re.I)
 #: The reply to a connection beyond `maxclients`. It has no error code of its own.
-_TOO_MANY_CLIENTS = "max number of clients"
+_TOO_MANY_CLIENTS = "ERR max number of clients"
+#: After these error replies, the server accepts no other command either.
+_REFUSALS = (errors.AuthFailedError, errors.LoadingError, errors.TooManyClientsError)
 
 
 @contextmanager
@@ -40,27 +41,20 @@ def translating_errors(endpoint: Endpoint) -> Generator[None]:
 
 
 def translate_error(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
-    """Translate an error from valkey-py, the OS or a reply parser into a `ValkeyctlError`.
-
-    The order of the checks matters: valkey-py's AuthenticationError and BusyLoadingError are ConnectionErrors.
-    """
+    """Translate an error from a `ServerConnection`, the OS or a reply parser into a `ValkeyctlError`."""
     location = describe_endpoint(endpoint)
-    if isinstance(
-        error, valkey_errors.ResponseError | valkey_errors.AuthenticationError | valkey_errors.BusyLoadingError
-    ) or str(error).startswith(_TOO_MANY_CLIENTS):
-        return translate_reply(error, endpoint)
-    if isinstance(error, valkey_errors.TimeoutError | TimeoutError):
+    if isinstance(error, TimeoutError):
         return errors.ReplyTimeoutError("timed out waiting for a reply", where=location)
-    # valkey-py wraps OS errors in its own message. The original error is more precise.
-    cause = error.__context__ if isinstance(error.__context__, OSError) else error
+    # The original error is more precise. For example, a port-forward reports a refused connection in its first read.
+    cause = (error.__cause__ or error) if isinstance(error, ConnectionResetError | MalformedReplyError) else error
     if isinstance(cause, ssl.SSLError | ConnectionRefusedError):
         return _not_connected(cause, location)
-    if isinstance(error, valkey_errors.InvalidResponse):
-        return errors.InvalidReplyError("the reply is not valid RESP", where=location)
-    if isinstance(error, valkey_errors.ConnectionError | OSError):
+    if isinstance(error, OSError):
         detail = cause.strerror if isinstance(cause, OSError) and cause.strerror else _short(cause)
         return errors.ConnectFailedError(detail, where=location)
-    return errors.InvalidReplyError(f"cannot parse the reply ({type(error).__name__})", where=location)
+    if isinstance(error, MalformedReplyError) and not isinstance(cause, ValueError):
+        return errors.InvalidReplyError("the reply is not valid RESP", where=location)
+    return errors.InvalidReplyError(f"cannot parse the reply ({type(cause).__name__})", where=location)
 
 
 def _not_connected(error: ssl.SSLError | ConnectionRefusedError, location: str) -> errors.ConnectFailedError:
@@ -84,35 +78,29 @@ def _not_connected(error: ssl.SSLError | ConnectionRefusedError, location: str) 
     )
 
 
-def translate_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
-    """Translate an error reply of the server into a `ValkeyctlError`.
-
-    Checks the exception class as well as the text, because valkey-py strips the error code from replies that it maps to
-    a class.
-    """
+def translate_reply(reply: RawErrorReply, endpoint: Endpoint) -> errors.ValkeyctlError:
+    """Translate an error reply of the server into a `ValkeyctlError`."""
     location = describe_endpoint(endpoint)
-    text = _short(error)
-    if isinstance(error, valkey_errors.NoPermissionError) or text.startswith("NOPERM"):
+    text = one_line(reply.detail)
+    if reply.code == "NOPERM":
         return errors.NoPermissionError(
             "permission denied",
             where=location,
             cause=text,
             remedy="Allow the command in the user's ACL rules, or use another user.",
         )
-    if isinstance(
-        error, valkey_errors.AuthenticationError | valkey_errors.AuthenticationWrongNumberOfArgsError
-    ) or _AUTH_REPLY.match(text):
+    if _AUTH_REPLY.match(reply.text):
         return errors.AuthFailedError(
             "authentication failed",
             cause=text,
             where=location,
             remedy="Check that the password in the Secret is the one that the server was started with.",
         )
-    if isinstance(error, valkey_errors.BusyLoadingError) or text.startswith("LOADING"):
+    if reply.code == "LOADING":
         return errors.LoadingError("the server is still loading its dataset", where=location)
-    if text.startswith("BUSY "):
+    if reply.code == "BUSY":
         return errors.BusyError("the server is blocked", where=location, cause=text)
-    if text.startswith(_TOO_MANY_CLIENTS):
+    if reply.text.startswith(_TOO_MANY_CLIENTS):
         return errors.TooManyClientsError("the server has reached `maxclients`", where=location, cause=text)
     return errors.ReplyError("the server returned an error", where=location, cause=text)
 
@@ -149,76 +137,36 @@ class Dialer(Protocol):
         """Return the credentials that the connections authenticate with."""
         ...
 
-    def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
-        """Return a connected client with one dedicated connection. The caller must close it.
+    def dial(self, endpoint: Endpoint, timeout_s: float) -> ServerConnection:
+        """Return an authenticated connection. The caller must close it.
 
-        `timeout_s` applies to connecting and to each reply. Must be thread-safe. Raises valkey-py errors, OSError,
-        `errors.UnreachableError` or `errors.AccessDeniedError`.
+        `timeout_s` applies to connecting and to each reply. Must be thread-safe. Raises `errors.UnreachableError` or
+        `errors.AccessDeniedError`.
         """
         ...
 
 
-class SocketConnection(Connection):
-    """A valkey-py connection over the socket that `open_socket` returns."""
-
-    def __init__(self, *, open_socket: Callable[[], socket.socket], **options: object) -> None:
-        super().__init__(**options)  # pyright: ignore[reportArgumentType]  # valkey-py types none of its options
-        self._open_socket = open_socket
-
-    def _connect(self) -> socket.socket:
-        opened = self._open_socket()
-        opened.settimeout(self.socket_timeout)
-        return opened
-
-
-def client_over(
-    open_socket: Callable[[], socket.socket],
-    *,
+def connect_to(
     endpoint: Endpoint,
     credentials: Credentials,
     timeout_s: float,
-    tls: ssl.SSLContext | None = None,
-) -> valkey.Valkey:
-    """Return an authenticated client over the stream that `open_socket` opens, e.g. a TCP socket or a port-forward.
+    open_stream: StreamOpener = open_socket,
+    handshake: Callable[[ssl.SSLContext | None, str], TlsHandshake | None] = socket_handshake,
+) -> ServerConnection:
+    """Return an authenticated connection, over TCP by default. Raises as `Dialer.dial`.
 
-    The client has one connection and returns raw replies as bytes. With `tls`, the server's certificate is verified
-    against `endpoint.host`, however the stream is routed. That requires an OS socket; any other stream must implement
-    TLS itself and pass None. Raises `errors.UnreachableError` or `errors.AccessDeniedError`.
+    The server's certificate is verified against `endpoint.host`, however the stream is routed. A stream that is no OS
+    socket needs its own `handshake`.
     """
-
-    def opened() -> socket.socket:
-        plain = open_socket()
-        if tls is None:
-            return plain
-        plain.settimeout(timeout_s)
-        try:
-            return tls.wrap_socket(plain, server_hostname=endpoint.host)
-        except BaseException:
-            plain.close()
-            raise
-
-    pool = ConnectionPool(
-        connection_class=SocketConnection,
-        open_socket=opened,
-        host=endpoint.address,
-        port=endpoint.port,
-        username=credentials.user,
-        password=credentials.password,
-        socket_timeout=timeout_s,
-        # If libvalkey is installed, valkey-py prefers its parser, which cannot read from a port-forward.
-        parser_class=_RESP2Parser,
-        # CLIENT SETINFO would cost two more round trips per connection.
-        lib_name=None,
-        lib_version=None,
-    )
-    client = valkey.Valkey(connection_pool=pool)
-    client.response_callbacks.clear()
-    # Bypass the pool's checkout: it probes the connection with a zero-timeout read, which some streams do not support.
-    connection = pool.make_connection()
     with translating_errors(endpoint):
-        connection.connect()
-    client.connection = connection
-    return client
+        tls = handshake(credentials.tls, endpoint.host)
+        link = ServerConnection(endpoint.address, endpoint.port, timeout_s, tls, open_stream)
+        has_login = credentials.user or credentials.password
+        refusal = link.authenticate(credentials.password or "", credentials.user) if has_login else None
+    if refusal is not None:
+        link.close()
+        raise translate_reply(refusal, endpoint)
+    return link
 
 
 @dataclass(frozen=True)
@@ -227,11 +175,9 @@ class DirectDialer:
 
     credentials: Credentials
 
-    def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
+    def dial(self, endpoint: Endpoint, timeout_s: float) -> ServerConnection:
         """Connect over TCP. See `Dialer.dial`."""
-        tcp = partial(open_tcp, endpoint.address, endpoint.port, timeout_s)
-        credentials = self.credentials
-        return client_over(tcp, endpoint=endpoint, credentials=credentials, timeout_s=timeout_s, tls=credentials.tls)
+        return connect_to(endpoint, self.credentials, timeout_s)
 
 
 Command = tuple[str | int | bytes, ...]
@@ -247,22 +193,18 @@ def raise_errors(replies: list[Reply]) -> list[Reply]:
 
 
 class Client:
-    """One open connection to a server. Not thread-safe, and unusable after any error other than an error reply."""
+    """A connection to a member. Not thread-safe. Any error closes it, except an error reply to a single command."""
 
     def __init__(self, endpoint: Endpoint, dialer: Dialer, timeout_s: float) -> None:
         """Connect and authenticate. Raises `errors.UnreachableError` or `errors.AccessDeniedError`."""
         self.endpoint = endpoint
         #: Whether the server supports `CLUSTER MIGRATESLOTS`. None until the caller has read the version.
         self.supports_atomic_migration: bool | None = None
-        self._closed = False
+        self.is_closed = False
         #: Sent with the first pipeline, which saves a round trip.
         self._preamble: list[Command] = [NO_EVICT] if dialer.credentials.user == OPERATOR else []
         with translating_errors(endpoint):
-            #: The result of `Dialer.dial`.
-            self.dialed: valkey.Valkey = dialer.dial(endpoint, timeout_s)
-            # A client without a dedicated connection takes one from its pool.
-            connection = self.dialed.connection or self.dialed.connection_pool.get_connection("")
-            self._connection = cast("Connection", connection)
+            self.connection = dialer.dial(endpoint, timeout_s)
 
     def execute(self, commands: Sequence[Command]) -> list[Reply]:
         """Send the commands in one pipeline and return their replies in order.
@@ -274,17 +216,17 @@ class Client:
             errors.AuthFailedError, errors.LoadingError: The server does not accept commands on this connection now.
         """
         replies: list[Reply] = []
-        if self._closed:  # otherwise valkey-py would reconnect and continue after `close`
-            raise ConnectFailedError("the connection was closed", where=describe_endpoint(self.endpoint))
         preamble, self._preamble = self._preamble, []
-        with translating_errors(self.endpoint):
-            packed = self._connection.pack_commands([*preamble, *commands])
-            self._connection.send_packed_command(packed, check_health=False)
+        with self._closing_on_error():
+            self.connection.send(*preamble, *commands)
             for _ in (*preamble, *commands):
-                try:
-                    replies.append(cast("Reply", self._connection.read_response(disable_decoding=True)))
-                except valkey_errors.ResponseError as e:
-                    replies.append(translate_reply(e, self.endpoint))
+                # One at a time, because a server at `maxclients` closes the connection after its first reply.
+                (reply,) = self.connection.receive(1)
+                if isinstance(reply, RawErrorReply):
+                    reply = translate_reply(reply, self.endpoint)
+                if isinstance(reply, _REFUSALS):
+                    raise reply
+                replies.append(cast("Reply", reply))
         return replies[len(preamble) :]
 
     def call(self, command: Command) -> Any:
@@ -293,16 +235,21 @@ class Client:
 
     def send(self, command: Command) -> None:
         """Send a command that has no reply. Raises `errors.UnreachableError`."""
-        if self._closed:
-            raise ConnectFailedError("the connection was closed", where=describe_endpoint(self.endpoint))
-        with translating_errors(self.endpoint):
-            self._connection.send_packed_command(self._connection.pack_command(*command), check_health=False)
+        with self._closing_on_error():
+            self.connection.send(command)
 
     def close(self) -> None:
-        """Close the connection permanently. Another thread may call this to abort a pending read. Never raises."""
-        self._closed = True
+        """Close the connection. Another thread may call this to abort a pending read. Never raises."""
+        self.is_closed = True
+        self.connection.close()
+
+    @contextmanager
+    def _closing_on_error(self) -> Generator[None]:
+        if self.is_closed:
+            raise ConnectFailedError("the connection was closed", where=describe_endpoint(self.endpoint))
         try:
-            self._connection.disconnect()
-            self.dialed.close()
-        except Exception:  # noqa: BLE001, S110  # errors from closing a broken connection are irrelevant
-            pass
+            with translating_errors(self.endpoint):
+                yield
+        except ValkeyctlError:
+            self.close()
+            raise

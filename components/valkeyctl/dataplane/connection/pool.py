@@ -167,7 +167,7 @@ class ConnectionPool:
             except errors.ValkeyctlError as e:
                 self._release(session, reuse=False)
                 return e
-            self._release(session, reuse=True)
+            self._release(session, reuse=not session.is_closed)
             return result
 
         def late(member: Member) -> errors.ValkeyctlError:

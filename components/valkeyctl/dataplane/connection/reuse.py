@@ -3,10 +3,9 @@
 import threading
 from dataclasses import dataclass
 
-import valkey
-
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member
 
@@ -35,14 +34,14 @@ class ReusingDialer:
         """Return the credentials of the underlying dialer."""
         return self._dialer.credentials
 
-    def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
+    def dial(self, endpoint: Endpoint, timeout_s: float) -> ServerConnection:
         """Return the kept connection if it is as good as a new one, or else a new one. See `Dialer.dial`."""
         with self._lock:
             kept = self._kept.pop(endpoint.member, None)
         if kept is not None:
             is_equivalent = kept.client.endpoint == endpoint and kept.timeout_s == timeout_s
             if is_equivalent and self._reset(kept.client):
-                return kept.client.dialed
+                return kept.client.connection
             kept.client.close()
         return self._dialer.dial(endpoint, timeout_s)
 

@@ -1,7 +1,7 @@
 """Port-forwarding to a Pod through the API server, and the Valkey dialer that uses it.
 
 The stream uses the `v4.channel.k8s.io` WebSocket subprotocol. Each frame starts with a channel byte: 0 for data, 1 for
-the kubelet's error text. The first frame on each channel repeats the port. To valkey-py the stream looks like a socket.
+the kubelet's error text. The first frame on each channel repeats the port. To its user the stream looks like a socket.
 There is no background thread or socket pair, so errors are raised directly in the reader. Agents cannot import
 this module, because they do not have websocket-client.
 """
@@ -18,12 +18,12 @@ from http.client import HTTPException
 from typing import Any, Protocol, cast
 from urllib.parse import urlsplit
 
-import valkey
 import websocket
 from urllib3.exceptions import ConnectTimeoutError, HTTPError, NewConnectionError
 from urllib3.util.ssltransport import SSLTransport
 
-from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer, client_over
+from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer, connect_to
+from valkeyctl.dataplane.connection.wire import ServerConnection, TlsHandshake
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.kube.api.client import Api, cause_of, describe_redirect
 from valkeyctl.kube.api.errors import ApiThrottledError, KubeconfigError, KubeError
@@ -62,7 +62,7 @@ class TunnelRefusedError(TunnelError, ConnectionRefusedError):
 
 
 class SocketLike(Protocol):
-    """The subset of the socket interface that valkey-py uses."""
+    """The subset of the socket interface that `ServerConnection` and urllib3 use."""
 
     def recv(self, size: int, /) -> bytes: ...
     def sendall(self, data: bytes, /) -> None: ...
@@ -275,18 +275,20 @@ class PortForwardDialer:
     namespace: str
     credentials: Credentials
 
-    def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
-        """Return a Valkey client that connects through a port-forward. See the data plane's `Dialer`."""
+    def dial(self, endpoint: Endpoint, timeout_s: float) -> ServerConnection:
+        """Connect through a port-forward. See the data plane's `Dialer`."""
 
-        def open_stream() -> socket.socket:
-            # valkey-py and urllib3 are typed for a real socket, but use only the methods of `SocketLike`.
-            tunnel = cast(
-                "socket.socket", open_tunnel(self.api, self.namespace, endpoint.pod, endpoint.port, timeout_s)
-            )
-            tls = self.credentials.tls
-            return tunnel if tls is None else cast("socket.socket", TlsStream(tunnel, tls, endpoint.host))
+        def open_stream(_address: str, port: int, timeout_s: float) -> socket.socket:
+            # Its users are typed for a real socket, but call only the methods of `SocketLike`.
+            return cast("socket.socket", open_tunnel(self.api, self.namespace, endpoint.pod, port, timeout_s))
 
-        return client_over(open_stream, endpoint=endpoint, credentials=self.credentials, timeout_s=timeout_s)
+        return connect_to(endpoint, self.credentials, timeout_s, open_stream, _tunnel_handshake)
+
+
+def _tunnel_handshake(context: ssl.SSLContext | None, server_name: str) -> TlsHandshake | None:
+    if context is None:
+        return None
+    return lambda tunnel: cast("socket.socket", TlsStream(tunnel, context, server_name))
 
 
 def dialer_for(transport: str, api: Api, namespace: str, credentials: Credentials) -> Dialer:

@@ -7,9 +7,8 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-import valkey
-
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.errors import AuthFailedError, ValkeyctlError
 from valkeyctl.dataplane.model import ClusterSpec, Endpoint, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -61,7 +60,7 @@ class SecretDialer:
         """Return the most recently read credentials."""
         return self._dialers[0].credentials
 
-    def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
+    def dial(self, endpoint: Endpoint, timeout_s: float) -> ServerConnection:
         """Connect and authenticate. Reread the Secret only if the server rejects all cached credentials.
 
         Raises AuthFailedError if the server rejects the reread credentials too.

@@ -10,7 +10,7 @@ from tests.support.certificates import Authority
 from tests.unit.agent.fakes import FakeConnection
 from valkeyctl.agent.config.certificates import CertificateReloader
 from valkeyctl.agent.config.live import ConfigSetError
-from valkeyctl.agent.server.client import Command, RawErrorReply, Reply
+from valkeyctl.dataplane.connection.wire import Command, RawErrorReply, Reply
 
 HOST = "a-s0-0.a-headless.n.svc"
 

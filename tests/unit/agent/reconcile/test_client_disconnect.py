@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.reconcile.routing import ROUNDS_S, ClientDisconnector
-from valkeyctl.agent.server.client import Command, Reply
+from valkeyctl.dataplane.connection.wire import Command, Reply
 
 
 @dataclass

@@ -4,9 +4,10 @@ import time
 from contextlib import closing
 
 from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover, SwitchoverRequest
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink
+from valkeyctl.agent.server.client import ServerLink
 from valkeyctl.agent.server.state import NodeLine
 from valkeyctl.dataplane.cluster.switchover import switch_over
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address

@@ -11,9 +11,9 @@ from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.client import Peers, RecentStatusCache, is_server_loading
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply
 from valkeyctl.dataplane.model import Member
 
 PEER_TIMEOUT_S = 0.3

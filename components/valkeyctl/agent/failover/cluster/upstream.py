@@ -13,10 +13,10 @@ can still resume with a partial sync or be elected.
 
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster.parse import node_table
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 
 BLOCKED_INTERVAL_S = 0.2
 CHECK_INTERVAL_S = 1.0

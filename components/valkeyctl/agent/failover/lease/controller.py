@@ -40,8 +40,9 @@ from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.agent.peers.client import RecentStatusCache
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError, info_fields
+from valkeyctl.agent.server.client import info_fields
 from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.copies import Copy, is_good
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member

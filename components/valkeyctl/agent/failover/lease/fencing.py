@@ -13,15 +13,9 @@ from typing import Any
 
 from valkeyctl.agent.files import replace_file
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import (
-    Command,
-    MalformedReplyError,
-    ServerConnection,
-    ServerLink,
-    info_fields,
-    replication_info,
-)
+from valkeyctl.agent.server.client import ServerLink, info_fields, replication_info
 from valkeyctl.dataplane.auth.acl import OPERATOR
+from valkeyctl.dataplane.connection.wire import Command, MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.clients import demote

@@ -18,11 +18,11 @@ from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.api import InvalidMessageError
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.leases.primary import HolderIdentity

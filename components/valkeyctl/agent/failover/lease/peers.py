@@ -8,8 +8,9 @@ from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.model import Member
 
 #: The prefix in the signatures of the messages to `PATH`.

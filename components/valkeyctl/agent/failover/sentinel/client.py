@@ -11,14 +11,7 @@ from functools import cached_property
 
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.peers.dns import DnsCache
-from valkeyctl.agent.server.client import (
-    Command,
-    MalformedReplyError,
-    RawErrorReply,
-    ServerConnection,
-    TlsHandshake,
-    connect_authenticated,
-)
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import (
     COPIES_PREFIX,
     DEFAULT,
@@ -29,6 +22,13 @@ from valkeyctl.dataplane.auth.acl import (
     password_hash,
 )
 from valkeyctl.dataplane.auth.system_secret import SystemSecret
+from valkeyctl.dataplane.connection.wire import (
+    Command,
+    MalformedReplyError,
+    RawErrorReply,
+    ServerConnection,
+    TlsHandshake,
+)
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import Monitored, SentinelReply, majority
 from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR, reply_commands, sentinel_reply

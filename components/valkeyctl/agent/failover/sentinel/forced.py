@@ -13,7 +13,7 @@ from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
 from valkeyctl.agent.failover.sentinel.rules import StartupState, members_ahead
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.dataplane.sentinel.model import DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS

@@ -25,10 +25,10 @@ from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, RecentStatusCache, is_server_loading
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply
 from valkeyctl.agent.server.state import ServerState, in_sync_replicas
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.agent.timeouts import DelayStart
+from valkeyctl.dataplane.connection.wire import Command, MalformedReplyError, RawErrorReply
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected

@@ -6,8 +6,8 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.dataplane.connection.wire import MalformedReplyError
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.api.errors import KubeError

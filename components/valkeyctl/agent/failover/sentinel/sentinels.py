@@ -22,10 +22,10 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR
+from valkeyctl.dataplane.connection.wire import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.records.desired_state import SentinelConfig
 

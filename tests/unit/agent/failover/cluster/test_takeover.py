@@ -24,10 +24,10 @@ from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.agent.timeouts import Timeouts
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.connection.wire import ServerConnection
 from valkeyctl.dataplane.model import Member
 
 BROKEN = b"role:slave\r\nmaster_link_status:down\r\n"

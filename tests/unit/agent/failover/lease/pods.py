@@ -15,8 +15,8 @@ from valkeyctl.agent.failover.lease.lease_client import LeaseClient
 from valkeyctl.agent.failover.lease.peers import PEER_TIMEOUT_S
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import LeaseSection, MemberStatus
-from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.dataplane.connection.wire import Command, Reply
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.placement.tolerance import Placement

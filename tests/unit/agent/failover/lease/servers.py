@@ -4,7 +4,7 @@ import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.server.client import Command, RawErrorReply, Reply
+from valkeyctl.dataplane.connection.wire import Command, RawErrorReply, Reply
 from valkeyctl.dataplane.model import Member
 
 PORT = 6379

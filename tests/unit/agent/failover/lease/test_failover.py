@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.budget import variants
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
-from valkeyctl.agent.server.client import Command
+from valkeyctl.dataplane.connection.wire import Command
 from valkeyctl.dataplane.model import Member
 
 

@@ -16,8 +16,8 @@ from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time
 from valkeyctl.agent.failover.lease.mode import LeaseFailover
 from valkeyctl.agent.failover.switchover import SwitchoverRequest
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ServerPhase
+from valkeyctl.dataplane.connection.wire import Command, Reply
 
 BUSY_S = 2.0
 

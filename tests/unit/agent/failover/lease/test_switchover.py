@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World, simulated
-from valkeyctl.agent.server.client import Command
+from valkeyctl.dataplane.connection.wire import Command
 from valkeyctl.dataplane.model import Member
 
 

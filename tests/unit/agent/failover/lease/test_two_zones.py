@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.support.budget import examples
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TICK_S, TWO, ZERO, World, simulated
 from valkeyctl.agent.failover.lease.activity import ClientActivity
-from valkeyctl.agent.server.client import Command
+from valkeyctl.dataplane.connection.wire import Command
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.leases import primary as primary_lease

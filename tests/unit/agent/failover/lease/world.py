@@ -17,7 +17,7 @@ from typing import Any
 from tests.support.desired_states import group_state
 from tests.unit.agent.failover.lease.pods import TICK_S, Pod
 from tests.unit.agent.failover.lease.servers import SMALL_WRITE_BYTES, Server
-from valkeyctl.agent.server.client import Command
+from valkeyctl.dataplane.connection.wire import Command
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import ReplicationSpec

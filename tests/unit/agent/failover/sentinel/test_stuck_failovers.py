@@ -8,7 +8,7 @@ from tests.unit.agent.fakes import FakeConnection
 from tests.unit.agent.sentinel_replies import quorum_from, reply
 from valkeyctl.agent.failover.sentinel import client
 from valkeyctl.agent.failover.sentinel.client import OVERDUE_S, STUCK_AFTER_S, SentinelQuorum, StuckFailovers
-from valkeyctl.agent.server.client import RawErrorReply
+from valkeyctl.dataplane.connection.wire import RawErrorReply
 from valkeyctl.dataplane.model import Address
 
 
