@@ -346,6 +346,7 @@ class Model(DeferrableModel, metaclass=_ModelType):
         validate_by_name=True,
         validate_by_alias=True,
         hide_input_in_errors=True,  # A misplaced password must not appear in a traceback.
+        defer_build=True,  # A program validates with few of the models, and building all takes 0.2 s.
     )
 
     #: For each required key, the message that replaces the stack config's in a Python program.
