@@ -10,6 +10,7 @@ from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.labels import config_name, connection_secret_name, secret_name
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.inputs.props import endpoint_outputs, input_keys, parse_inputs
+from valkeyctl.providers.pulumi_compat import await_registrations_first
 from valkeyctl.providers.resources.assignment import PrimaryAssignment, SlotAssignment
 from valkeyctl.providers.resources.preflight import Preflight
 from valkeyctl.providers.resources.steps import Downtime, PrerequisiteGuard
@@ -74,6 +75,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         opts = names.with_aliases(self, opts)
         inputs = servers.inputs
         super().__init__(component_type(servers.architecture), name, {}, inputs.component_options(opts))
+        await_registrations_first()
         added = inputs.read(lambda: servers.args.added_metadata)
         access = labeling(access_of(self, name, servers.args.connection), added)
         record_instance(servers.instance, inputs.given_namespace)

@@ -12,6 +12,7 @@ from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
 from valkeyctl.operations.inputs.instance import CheckInputs, PodTemplate, StartInputs
 from valkeyctl.operations.inputs.props import SentinelInputs
+from valkeyctl.providers.pulumi_compat import await_registrations_first
 from valkeyctl.providers.resources.assignment import SentinelMonitor
 from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
 from valkeyctl.providers.resources.preflight import Preflight
@@ -122,6 +123,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             self._args = cast("SentinelArgs", args)
         opts = refuse_duplicate_urn(component_type(SENTINEL), name, opts)
         super().__init__(component_type(SENTINEL), name, {}, opts)
+        await_registrations_first()
         self._derive = inputs.derive
         self._identity = Identity(names.instance, self._args.namespace, owner_of(names.instance), SENTINEL)
         self._pods = SentinelPods(self._identity, self._args, context.settings if context else None)

@@ -14,6 +14,8 @@ The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 an
     inputs of a provider resource        its attributes, the `getResource` invoke         refusal
     final options of a child resource    its parent's list `_transformations`             refusal
     all keys of the stack config         two functions of `pulumi.runtime`                refusal
+    a linear wait at the program's end   the list `rpcs` of the RPC manager               a slower command
+    an early start of the providers      `_sync_await`, which runs the event loop         a slower command
 
 "The server" is `python -m pulumi.dynamic`, the process in which Pulumi runs dynamic providers. Its internals are
 checked by `Run.start`; those of the program's process are checked on first use, before the first resource that needs
@@ -24,8 +26,10 @@ accept any later 3.x SDK (ADR 5).
 """
 
 import asyncio
+import atexit
 import contextlib
 import functools
+import gc
 import importlib
 import importlib.metadata
 import inspect
@@ -63,6 +67,10 @@ _PROBE_INTERVAL_S = 0.25
 _WATCH_INTERVAL_S = 0.5
 #: How long an orphaned provider waits for running requests to stop before it exits anyway.
 _ORPHAN_GRACE_S = 60.0
+#: How long the event loop runs to send the first registrations. If that is too short, they are sent later.
+_SEND_REGISTRATIONS_S = 0.05
+#: Allocations between two runs of the garbage collector. Nearly all objects of a program live until it ends.
+_GC_THRESHOLD = 100_000
 
 
 class PulumiCompatError(ValkeyctlError, pulumi.RunError):
@@ -133,14 +141,45 @@ def add_last_transformation(component: pulumi.Resource, transformation: pulumi.R
     vars(component)["_transformations"] = [*inherited, transformation]
 
 
-def exit_quietly_when_interrupted() -> None:
-    """Make the program exit at once on SIGINT, with a code that fails the run. Call it from the main thread.
+def adapt_program() -> None:
+    """Adapt the process of our own program, never that of a user's. Call it from the main thread.
 
-    After an error, the engine interrupts a program that is still registering resources. The SDK would then bury that
-    error under its tracebacks. The providers run in another process, and are not affected (ADR 5).
+    The program exits at once on SIGINT, with a code that fails the run. After an error, the engine interrupts a program
+    that is still registering resources, and the SDK would bury that error under its tracebacks. The providers run in
+    another process, and are not affected (ADR 5).
     """
     # `sys.exit` would run the SDK's cleanup, which calls the engine that has just stopped.
     signal.signal(signal.SIGINT, lambda _signal, _frame: os._exit(EXIT_ERROR_LOGGED))
+    gc.set_threshold(_GC_THRESHOLD)
+    _skip_collection_at_exit()
+
+
+def _skip_collection_at_exit() -> None:
+    """Keep Python from collecting every class and module at exit. Pulumi waits for that, up to 0.3 s per process."""
+    atexit.register(gc.freeze)
+
+
+def start_providers() -> None:
+    """Send the registrations so far, so that Pulumi starts their providers while the program declares the others.
+
+    The SDK would send the first one when the program has ended. This runs the callbacks of Outputs in the middle of the
+    program, so the components must not call it.
+    """
+    if run_event_loop_until := getattr(sys.modules.get("pulumi.runtime.sync_await"), "_sync_await", None):
+        run_event_loop_until(asyncio.sleep(_SEND_REGISTRATIONS_S))
+
+
+def await_registrations_first() -> None:
+    """Make the SDK await the registrations before the Outputs when the program ends. Call it from a component.
+
+    The SDK does that only if it knows of an RPC, and in a synchronous program none has begun by then. It then walks all
+    pending Outputs each time that one finishes, in quadratic time. One finished RPC in its list prevents that.
+    """
+    finished = asyncio.get_event_loop().create_future()
+    finished.set_result(None)
+    runtime: Any = pulumi.runtime
+    with contextlib.suppress(AttributeError):
+        runtime.settings.SETTINGS.rpc_manager.rpcs.append(finished)
 
 
 class OutputState(NamedTuple):
@@ -421,6 +460,7 @@ def adapt_server() -> EngineConnection:
         _hide_tracebacks()
     except PulumiCompatError as error:
         sys.stderr.write(f"{error}\n")
+    _skip_collection_at_exit()
     _enlarge_thread_pool()
     _check_request_urn()
     return _connect_to_engine()

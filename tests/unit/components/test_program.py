@@ -1,5 +1,6 @@
 """The project's `__main__.py`, with and without an installed checkout."""
 
+import asyncio
 import json
 import runpy
 import subprocess
@@ -11,7 +12,7 @@ from unittest import mock
 import pytest
 
 from tests.support.package import CHECKOUT, isolated_python_path
-from tests.unit.components.recording import record
+from tests.unit.components.recording import Engine, record
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PROGRAM = CHECKOUT / "__main__.py"
@@ -23,13 +24,33 @@ try:
 except pulumi.RunError as error:
     sys.exit(str(error))
 """
+#: A user's program, run as by the language host. It prints how often the SDK has walked its pending Outputs.
+OWN_PROGRAM = """
+import asyncio, pulumi
+from unittest import mock
+from tests.unit.components.recording import Engine
+from valkey_components import ValkeyReplica
+
+async def main():
+    ValkeyReplica("cache", {"persistence": False})
+    print("ran")
+
+loop = asyncio.new_event_loop()
+asyncio.set_event_loop(loop)
+pulumi.runtime.set_mocks(Engine())
+pulumi.runtime.settings.set_root_resource(None)
+loop.run_until_complete(pulumi.runtime.stack.wait_for_rpcs())
+with mock.patch("asyncio.wait", wraps=asyncio.wait) as walk:
+    loop.run_until_complete(pulumi.runtime.run_in_stack(lambda: pulumi.run(main)))
+print(walk.call_count)
+"""
 
 
 def test_program_exports_each_instance_and_creates_its_namespace_first() -> None:
     config = {"valkey:instances": json.dumps({"cache": {"architecture": "replica", "persistence": False}})}
 
     def run() -> dict[str, Any]:
-        with mock.patch("pulumi.export") as export, mock.patch("signal.signal"), mock.patch("pulumi.run"):
+        with mock.patch("pulumi.export") as export, mock.patch("valkeyctl.providers.pulumi_compat.adapt_program"):
             runpy.run_path(str(PROGRAM))
         return dict(call.args for call in export.call_args_list)
 
@@ -37,6 +58,42 @@ def test_program_exports_each_instance_and_creates_its_namespace_first() -> None
         program = record(run)
     assert program.outputs["cache"]["secretName"] == "cache-auth"
     assert "Namespace valkey" in program.below("StatefulSet cache-s0")
+
+
+def test_program_registers_its_namespace_before_it_declares_the_instances() -> None:
+    """Pulumi starts a provider process with its first resource, and the program need not wait for that."""
+    config = {"valkey:instances": json.dumps({"cache": {"persistence": False}})}
+    registered: list[str] = []
+    sleep = asyncio.sleep
+
+    async def wait_for_registration(_: float) -> None:
+        for _ in range(1000):
+            if "valkey" not in (call.args[1].name for call in register.call_args_list):
+                await sleep(0.01)
+
+    def create_instances(*_: object) -> dict[str, Any]:
+        registered.extend(call.args[1].name for call in register.call_args_list)
+        return {}
+
+    def run() -> None:
+        with mock.patch("asyncio.sleep", wait_for_registration):
+            runpy.run_path(str(PROGRAM))
+
+    with (
+        mock.patch("valkey_components.settings.read_stack_config", return_value=(config, frozenset())),
+        mock.patch("valkey_components.create_instances", create_instances),
+        mock.patch("valkeyctl.providers.pulumi_compat.adapt_program"),
+        mock.patch.object(Engine, "new_resource", autospec=True, side_effect=Engine.new_resource) as register,
+    ):
+        record(run)
+    assert "valkey" in registered
+
+
+def test_own_program_can_call_run_and_ends_without_a_walk_of_the_outputs_for_each_resource() -> None:
+    output = subprocess.check_output([sys.executable, "-c", OWN_PROGRAM], cwd=CHECKOUT, text=True, timeout=120)
+    ran, walks = output.split()
+    assert ran == "ran"
+    assert int(walks) < 5
 
 
 def test_program_says_how_to_install_the_checkout(tmp_path: Path) -> None:
