@@ -62,6 +62,7 @@ class Workload:
     kube: Kube
     namespace: str
     client: Client
+    replicas: int = REPLICAS
     expected_keys: int = 0
 
     def fill(self, keys: int, size: int) -> None:
@@ -79,9 +80,9 @@ class Workload:
             seconds = operation()
         # Probe only after the writer has stopped, because probing competes with it for CPU.
         if baseline:
-            baseline_cluster.wait_until_healthy(self.kube, self.namespace, shards, REPLICAS, time.monotonic())
+            baseline_cluster.wait_until_healthy(self.kube, self.namespace, shards, self.replicas, time.monotonic())
         else:
-            probe.assert_ready(self.kube, self.namespace, INSTANCE, shards, REPLICAS)
+            probe.assert_ready(self.kube, self.namespace, INSTANCE, shards, self.replicas)
         lost = len(self.client.lost(INSTANCE, writes.acknowledged))
         self.expected_keys += len(writes.acknowledged) - lost
         lost += max(0, self.expected_keys - self.client.count(INSTANCE))

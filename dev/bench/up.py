@@ -15,10 +15,9 @@ from dev.bench.baseline.common import export_manifests
 from dev.bench.namespaces import baseline_namespace, temporary_sandbox
 from dev.bench.record import argument_parser, core_ms, parse_shapes, print_sample, save
 from dev.bench.table import Row, report
+from dev.bench.timeline import chart
 from tests.e2e.harness import probe
-from tests.e2e.harness.events import Mark
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.program import Result
 from tests.e2e.harness.sandbox import INSTANCE, small
 
 #: Target for the first `up`.
@@ -45,45 +44,12 @@ def measure(kube: Kube, shards: int, replicas: int, *, charts: list[str]) -> Sam
         first = stack.up()
         probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards, replicas)
         second = stack.up("--expect-no-changes")
-        charts += [_chart(f"{shape}, first up", first), _chart(f"{shape}, no-op up", second)]
+        charts += [chart(f"{shape}, first up", first), chart(f"{shape}, no-op up", second)]
         manifests = export_manifests(kube, sandbox.namespace)
         stack.destroy()
     with baseline_namespace(kube, sandbox.namespace) as namespace:
         baseline_s = baseline_cluster.create(kube, namespace, manifests, shards=shards, replicas=replicas)
     return Sample(shards, replicas, round(first.seconds, 2), round(second.seconds, 2), round(baseline_s, 2))
-
-
-def _chart(title: str, result: Result) -> str:
-    return f"## {title}\n\n```\n{_timeline(result.log.marks, result.seconds)}\n```"
-
-
-def _spans(marks: Sequence[Mark]) -> list[tuple[str, float, float]]:
-    """Return (resource, start, end) for each resource whose operation is not `same`, ordered by start.
-
-    Times are in seconds since the command started.
-    """
-    started: dict[str, float] = {}
-    finished: dict[str, tuple[float, float]] = {}
-    for mark in marks:
-        event, _, rest = mark.text.partition(" ")
-        operation, _, resource = rest.partition(" ")
-        if event == "start":
-            started[resource] = mark.seconds
-        elif event in ("end", "failed") and operation != "same":
-            finished[resource] = (started.pop(resource, mark.seconds), mark.seconds)
-    return sorted(((name, start, end) for name, (start, end) in finished.items()), key=lambda span: span[1])
-
-
-def _timeline(marks: Sequence[Mark], total_s: float, *, width: int = 60) -> str:
-    """Draw one bar per resource of an update, followed by the progress messages of the SlotAssignment resource."""
-    lines = [f"{'resource':<44} {'start':>6} {'end':>6} {'took':>6}"]
-    for name, start, end in _spans(marks):
-        indent = round(start / total_s * width)
-        bar = " " * indent + "█" * max(1, round((end - start) / total_s * width))
-        lines.append(f"{name:<44} {start:6.2f} {end:6.2f} {end - start:6.2f} |{bar:<{width}}|")
-    lines.append(f"{'whole command':<44} {0:6.2f} {total_s:6.2f} {total_s:6.2f}")
-    lines += [f"  {mark.seconds:6.2f}  {mark.text}" for mark in marks if mark.text.startswith("say SlotAssignment")]
-    return "\n".join(lines)
 
 
 def rows(samples: Sequence[Sample]) -> list[Row]:
