@@ -16,6 +16,7 @@ from valkeyctl.dataplane.sentinel.model import SentinelView, sentinel
 from valkeyctl.dataplane.view import Unreachable
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.primary.sentinel import SentinelStrategy
+from valkeyctl.operations.steps.primary.switchover import GroupLoop
 from valkeyctl.operations.steps.rollout.execute import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.steps.scale_in import replicas as scale_in
 
@@ -44,9 +45,11 @@ def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, m
 
 def test_every_switchover_through_sentinels_first_waits_for_dns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(DnsExpiry, "wait", Mock(side_effect=TimeoutError))
-    loop = Mock(group=SimpleNamespace(spec=Mock(formed=True, external={}), discovery=None))
+    group = Mock(spec=["spec", "discovery"])
+    group.spec = Mock(formed=True, external={})
+    monkeypatch.setattr(GroupLoop, "require_routing", Mock())
     with pytest.raises(TimeoutError):
-        SentinelStrategy(Mock()).switch_over(Member(0, 0), Member(0, 1), loop)
+        GroupLoop(group, SentinelStrategy(Mock()), Mock(), Mock()).switch_over(Member(0, 0), Member(0, 1))
 
 
 @pytest.mark.parametrize(("state", "cause"), [("terminating", "is terminating"), ("volume_terminating", "has a PVC")])
@@ -76,7 +79,6 @@ def test_switchover_bypasses_the_sentinels_only_if_a_majority_knows_no_server(
     members = [sentinel(ordinal) for ordinal in range(3)]
     outcomes = {member: Mock(Unreachable) for member in members}
     outcomes |= {member: Mock(SentinelView, knows_servers=False) for member in members[:responding]}
-    monkeypatch.setattr(DnsExpiry, "wait", Mock())
     monkeypatch.setattr(SentinelStrategy, "_query_sentinels", Mock(return_value=outcomes))
     monkeypatch.setattr(SentinelStrategy, "_run_until", Mock())
     loop = Mock()

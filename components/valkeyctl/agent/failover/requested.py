@@ -1,4 +1,4 @@
-"""The switchover that `valkeyctl` requests from the primary's agent, in every topology (ADR 14).
+"""The switchover that `valkeyctl` and `pulumi up` request from the primary's agent, in every topology (ADR 14).
 
 The agent runs it as it does before its Pod stops. The caller therefore needs one round trip, however many the
 switchover takes, and the switchover ends cleanly even if the caller is interrupted.
@@ -83,7 +83,7 @@ class RequestedSwitchover:
         if target is None:
             raise ValkeyctlError(f"{requested.target} is not an online replica of {requested.primary}")
         excluded = frozenset(replica.at for replica in state.online_replicas) - {target.at}
-        local.log.info(_SOURCE, f"switching over to {requested.target}: requested by valkeyctl")
+        local.log.info(_SOURCE, f"switching over to {requested.target} on request")
         deadline = time.monotonic() + PRESTOP_SWITCHOVER_S
         outcome = self._switchover.switch_over(SwitchoverRequest(deadline, excluded, server_stays=True))
         if not local.monitor.refresh(POLL_TIMEOUT_S).is_replica:

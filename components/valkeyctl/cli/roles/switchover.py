@@ -6,36 +6,28 @@ from datetime import timedelta
 
 import typer
 
-from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.roles.session import Session
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, PooledServer
-from valkeyctl.dataplane.connection.wire import open_tcp
+from valkeyctl.dataplane.connection.pool import PooledServer
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError, ValkeyctlError
+from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import DNS_CACHE_S, Endpoint, Member, join_names
 from valkeyctl.dataplane.placement.primaries import majority_switchovers
 from valkeyctl.dataplane.placement.spread import ShardRoles
 from valkeyctl.dataplane.wait import POLL_S, Poll
-from valkeyctl.kube.api.portforward import DIRECT, open_tunnel
 from valkeyctl.kube.avoided_nodes import read_cordoned_nodes, read_recorded_nodes
 from valkeyctl.kube.labels import REPLICA
 from valkeyctl.kube.leases.reconcile import Lease
 from valkeyctl.kube.records.compatibility import IncompatibleReleaseError, is_newer, refuse_newer
-from valkeyctl.kube.records.delegation import PROMOTION_PATH, DelegationResult, PromotionRequest
 from valkeyctl.kube.records.history import EntryKind
 from valkeyctl.kube.records.overrides import OverrideKind, add_overrides, new_override
-from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.records.status import write_primaries
 from valkeyctl.operations.plan.switchover import Move, SwitchoverPlan, TargetPlanner
-from valkeyctl.operations.steps.pods.agents import AgentRefusedError, request_agent
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
-from valkeyctl.operations.steps.primary.delegation import server_time
+from valkeyctl.operations.steps.primary.delegation import agent_log_remedy, request_promotion
 
 SETTLE_TIMEOUT_S = 10.0
 """Seconds for a target to be eligible, as after the previous switchover, and then to report the primary role."""
-RESPONSE_TIMEOUT_S = 30.0
-"""Seconds for the agent to respond, which exceeds its own limits for a switchover."""
 _FIRST_RELEASE = "0.10"
 
 
@@ -252,24 +244,11 @@ def _await_eligible(session: Session, move: Move) -> Endpoint:
 def _request(session: Session, move: Move, primary: Endpoint) -> None:
     """Let the agent of `primary` switch over. Raises ValkeyctlError."""
     found = session.found
-    what = f"the switchover from {move.primary} to {move.target}"
-    see_log = f"See `kubectl -n {found.namespace} logs {primary.pod} -c agent` and `{found.command('status')}`."
-    issued_at = session.background.submit(server_time, PooledServer(session.pool, primary))
-    try:
-        if session.transport == DIRECT:
-            stream = open_tcp(primary.address, AGENT_PORT, TIMEOUT_S)
-        else:
-            stream = open_tunnel(found.api, found.namespace, primary.pod, AGENT_PORT, TIMEOUT_S)
-        stream.settimeout(RESPONSE_TIMEOUT_S)
-        request = PromotionRequest(move.primary, move.target, issued_at.result())
-        body = request.signed((session.dialer.credentials.password or "").encode())
-        problem = decode(DelegationResult, request_agent(stream, PROMOTION_PATH, body)).problem
-    except AgentRefusedError:
-        problem = "the agent refused the request, as it does until it has read a rotated password"
-    except ConnectionRefusedError:
-        problem = "the agent is not running"
-    except (OSError, ValueError) as error:
-        cause = f"the agent of {primary.pod} did not respond: {error}"
-        raise ValkeyctlError(f"the result of {what} is unknown", cause=cause, remedy=see_log) from error
-    if problem:
-        raise BlockedError(f"{what} failed", where=found.instance, cause=problem, remedy=see_log)
+    server = PooledServer(session.pool, primary)
+    if problem := request_promotion(found.api, found.namespace, session.transport, server, move.target):
+        raise BlockedError(
+            f"the switchover from {move.primary} to {move.target} failed",
+            where=found.instance,
+            cause=problem,
+            remedy=agent_log_remedy(found.namespace, primary),
+        )

@@ -416,7 +416,7 @@ class _UpdateLoop(GroupLoop):
         self._pods = pods
         self._endpoints = EndpointUpdater(session.api, session.ref.namespace, session.ref.instance, context)
 
-    def switch_over(self, to: Member, current: Member) -> None:
+    def switch_over(self, to: Member, current: Member, *, has_current_agents: bool = False) -> None:
         """Record the start of a requested switchover first, so that the update after a kill does not switch back."""
         request = pending_switchover(self._desired, self._reporter.status)
         started = self.started_switchover
@@ -424,7 +424,7 @@ class _UpdateLoop(GroupLoop):
             self.started_switchover = StartedSwitchover(request.token, current)
             ref = self.group.ref
             write_started_switchover(self.group.api, ref.namespace, ref.instance, self.started_switchover)
-        super().switch_over(to, current)
+        super().switch_over(to, current, has_current_agents=has_current_agents)
 
     def on_primary_changed(self, primary: Member) -> None:
         self._record_primary(primary)
@@ -656,7 +656,7 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
             self._record_switchover(request)
             return
         self._await_writable_disk(view, primary, target)
-        self._loop.switch_over(target, primary)
+        self._loop.switch_over(target, primary, has_current_agents=True)
         # Record it immediately, so that the next update does not repeat it if this one fails later.
         self._record_switchover(request)
         self._loop.reconcile(self._plan_pass)

@@ -92,15 +92,18 @@ class SentinelStrategy(SwitchoverStrategy):
             return ""
         return f"waiting for the Sentinels to discover {replica}"
 
+    def await_reachable(self, target: Member, loop: GroupLoop) -> None:
+        """Wait for DNS caches, because the Sentinels send clients to the target's host name."""
+        group = loop.group
+        if group.spec.formed and not group.spec.external:
+            DnsExpiry(loop.deadline).wait(group.discovery, [target], loop.operation)
+
     def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Switch over through a Sentinel.
 
         If no Sentinel knows the servers yet, the servers switch over directly. This happens when Sentinels are added to
         a group whose primary still runs an old template that does not let them authenticate.
         """
-        group = loop.group
-        if group.spec.formed and not group.spec.external:  # The Sentinels send clients to the target's host name.
-            DnsExpiry(loop.deadline).wait(group.discovery, [to], loop.operation)
         if not self._may_fail_over():
             self._bypassed = True
             try:

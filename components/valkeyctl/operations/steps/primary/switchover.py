@@ -9,12 +9,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from valkeyctl.dataplane.connection.pool import PooledServer
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, PooledServer
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import AccessDeniedError, BlockedError, ReplyError, UnreachableError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Done, Plan
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.clients import PlannedSwitchover, Routing
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, SwitchoverState
@@ -28,7 +29,12 @@ from valkeyctl.kube.api.portforward import DIRECT
 from valkeyctl.kube.endpointslices import DesiredEndpoints, dry_run_write, route_writes, write_endpoints
 from valkeyctl.operations.inputs.session import ReplicationSession
 from valkeyctl.operations.observe.live_instance import LiveGroup
-from valkeyctl.operations.steps.primary.delegation import SwitchoverDelegate
+from valkeyctl.operations.steps.primary.delegation import (
+    PROMOTION_TIMEOUT_S,
+    SwitchoverDelegate,
+    UnknownResultError,
+    request_promotion,
+)
 
 DECISION_CACHE_S = 0.5
 """Maximum age in seconds of a cached decision on the primary."""
@@ -63,11 +69,43 @@ class GroupLoop(Routing):
         """Observe the servers until `condition` returns Done, without recording a primary or routing clients."""
         self._run(condition, self.group.spec, float("inf"))
 
-    def switch_over(self, to: Member, current: Member) -> None:
-        """Switch over through the failover mode, and record the new primary. Raises as `SwitchoverStrategy` does."""
+    def switch_over(self, to: Member, current: Member, *, has_current_agents: bool = False) -> None:
+        """Switch over through the failover mode, and record the new primary. Raises as `SwitchoverStrategy` does.
+
+        `has_current_agents` means that no Pod is outdated, so that the agents use this release and this failover mode.
+        The primary's agent then gets the first attempt, as it does from `valkeyctl switchover`.
+        """
         self.require_routing(f"switch over from {current} to {to}")
-        self.mode.switch_over(to, current, self)
+        self.mode.await_reachable(to, self)
+        if has_current_agents and self._is_distant and self._request_promotion(to, current):
+            self.operation.record_step(CompletedStep(f"{current}: switch over to {to}"))
+            self.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S)
+        else:
+            self.mode.switch_over(to, current, self)
         self.on_primary_changed(to)
+
+    def _request_promotion(self, to: Member, current: Member) -> bool:
+        """Return whether the agent of `current` has switched over. If not, its attempt has ended."""
+        group = self.group
+        if (endpoint := group.discovery().get(current)) is None:
+            return False
+        self.operation.check_interrupted()
+        attempt = Deadline.after(PROMOTION_TIMEOUT_S)
+        with ConnectionPool(group.dialer, timeout_s=TIMEOUT_S) as pool:
+            primary = PooledServer(pool, endpoint)
+            try:
+                return not request_promotion(group.api, group.ref.namespace, group.ref.transport, primary, to)
+            except UnknownResultError:
+                # Two processes must not run a switchover at the same time.
+                Poll("the agent's switchover to end", attempt, SLOW_POLL_S, self.operation).until(lambda: False)
+            except UnreachableError, AccessDeniedError, ReplyError:
+                pass  # The failover mode observes the primary, and reports or outlasts its problem.
+        return False
+
+    @property
+    def _is_distant(self) -> bool:
+        """Return whether this process is outside the Pods' network, so that an agent switches over faster."""
+        return self.group.ref.transport != DIRECT
 
     def require_routing(self, action: str) -> None:
         """Raise BlockedError unless `-rw` can be changed while a switchover makes clients wait. Read-only.
@@ -93,8 +131,8 @@ class GroupLoop(Routing):
         )
 
     def delegate(self, planned: PlannedSwitchover, primary: PooledServer, /) -> bool:
-        """Let the primary's agent run the switchover, unless this process is in the Pods' network itself."""
-        return self.group.ref.transport != DIRECT and self._agents.run(planned, primary)
+        """Let the primary's agent run a switchover that this process has planned."""
+        return self._is_distant and self._agents.run(planned, primary)
 
     @cached_property
     def _agents(self) -> SwitchoverDelegate:
@@ -163,6 +201,9 @@ class SwitchoverStrategy:
     def pending_discovery(self, replica: Member) -> str:  # noqa: ARG002 - a manual failover needs no discovery
         """Return what to wait for before a failover considers a new `replica`, or "". Raises KubeError."""
         return ""
+
+    def await_reachable(self, target: Member, loop: GroupLoop) -> None:
+        """Wait until clients could find `target` as the primary. Raises KubeError or the errors of the operation."""
 
     def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Switch the primary over from `current` to `to`, and return when `current` is no longer primary.
