@@ -15,7 +15,7 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
-from dev.bench import headroom
+from dev.bench import headroom, lifecycle
 from dev.bench.record import RESULTS
 from dev.bench.table import Row
 
@@ -123,6 +123,7 @@ def tables(results: dict[str, Result]) -> dict[str, str]:
     return {
         "operations": _ratios(OPERATIONS, results),
         "growth": _ratios(GROWTH, results),
+        "lifecycle": _lifecycle(results["lifecycle"]),
         "distant": _distant(results["latency"]),
         "agent": _agent_costs(results),
         "memory": _headroom(results["headroom"]),
@@ -147,6 +148,17 @@ def _ratios(comparisons: Iterable[Comparison], results: dict[str, Result]) -> st
         theirs = _median(row.baseline, row.unit)
         lines.append((item.operation, ours, item.baseline, theirs, _ratio(row)))
     return _table(("Operation", "This project", "Baseline", "Its result", "Ratio"), lines)
+
+
+def _lifecycle(result: Result) -> str:
+    lines: list[Sequence[str]] = []
+    for step, target in lifecycle.TARGET_GAINS.items():
+        before = [sample.seconds for sample in result.samples if sample.scenario == step and sample.baseline]
+        row = result.rows.get(f"{step}: time")
+        now = _median(row.ours, row.unit) if row else "Not measured"
+        gain = f"{1 / row.ratio:.2f}×" if row and row.ratio else ""
+        lines.append((step.capitalize(), now, _median(before, "s"), gain, f"{target:g}×"))
+    return _table(("Step", "This release", "Baseline", "Gain", "Target"), lines)
 
 
 def _distant(result: Result) -> str:

@@ -20,7 +20,7 @@ def chart(title: str, result: Result, pod_marks: Iterable[Mark] = ()) -> str:
     `pod_marks` come from `watching_pods`.
     """
     lines = _bars(result.log.marks, result.seconds)
-    messages = [mark for mark in result.log.marks if mark.text.startswith("say ")]
+    messages = [mark for mark in result.log.marks if mark.text.startswith("say ") and not mark.text.endswith(": ")]
     changes = [Mark(mark.text, mark.seconds - result.log.opened) for mark in pod_marks]
     for mark in sorted([*messages, *changes], key=lambda mark: mark.seconds):
         if 0 <= mark.seconds <= result.seconds:
