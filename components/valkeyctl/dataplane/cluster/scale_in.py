@@ -52,7 +52,8 @@ class ClientTracker:
         nodes = [node for member in self._leaving if isinstance(node := outcomes.get(member), NodeView)]
         if any(node.slots for node in nodes):
             self._drained_at = now
-        self._routed_until |= dict.fromkeys(ready, now + SERVICE_DELAY_S)
+        # `Leave` waits for a time without redirections before it runs. That time counts toward the delay.
+        self._routed_until |= dict.fromkeys(ready, now + SERVICE_DELAY_S - Leave.confirm_after_s)
         in_use = [
             node
             for node in nodes

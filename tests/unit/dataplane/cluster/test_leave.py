@@ -150,9 +150,10 @@ def test_drained_shard_leaves_when_no_client_can_reach_it_or_the_wait_times_out(
     assert leaving(redirects=8) == set()
     assert leaving(redirects=8) == shard
     assert leaving(8, addressed) == set(), "the Service still leads to it"
+    now = SERVICE_DELAY_S - Leave.confirm_after_s - 0.01
     assert leaving(redirects=8) == set(), "kube-proxy may lag behind"
-    now = SERVICE_DELAY_S
-    assert leaving(redirects=8) == shard
+    now = SERVICE_DELAY_S - Leave.confirm_after_s
+    assert leaving(redirects=8) == shard, "the rest of the delay passes while the step is confirmed"
     now = CLIENT_DRAIN_TIMEOUT_S - 1
     assert leaving(redirects=9) == set()
     now = CLIENT_DRAIN_TIMEOUT_S
