@@ -1,4 +1,4 @@
-"""With Lease failover, a rollout relies on an extra copy only once the holder's agent knows it."""
+"""With Lease failover, an update waits for the agents: to know an extra copy, and to finish a switchover."""
 
 from unittest.mock import Mock
 
@@ -38,3 +38,17 @@ def test_vacant_lease_delays_nothing(stored: Mock, strategy: lease.LeaseStrategy
 def test_wait_is_bounded(strategy: lease.LeaseStrategy, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lease, "DISCOVERY_TIMEOUT_S", 0.0)
     assert not strategy.pending_discovery(EXTRA)
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_update_does_not_join_a_switchover_that_an_agent_is_running(
+    stored: Mock, strategy: lease.LeaseStrategy, monkeypatch: pytest.MonkeyPatch, *, is_running: bool
+) -> None:
+    stored.holder.member = EXTRA
+    stored.previous_holder = Mock(member=PRIMARY) if is_running else None
+    monkeypatch.setattr(lease, "read_failover_modes", Mock(return_value={}))
+    monkeypatch.setattr(strategy, "_switch_over_through_agent", wait := Mock())
+    loop = Mock()
+    strategy.switch_over(EXTRA, PRIMARY, loop)
+    assert wait.called is is_running
+    assert ("wanted" in loop.reconcile.call_args.kwargs) is not is_running

@@ -47,7 +47,6 @@ def test_every_switchover_through_sentinels_first_waits_for_dns(monkeypatch: pyt
     monkeypatch.setattr(DnsExpiry, "wait", Mock(side_effect=TimeoutError))
     group = Mock(spec=["spec", "discovery"])
     group.spec = Mock(formed=True, external={})
-    monkeypatch.setattr(GroupLoop, "require_routing", Mock())
     with pytest.raises(TimeoutError):
         GroupLoop(group, SentinelStrategy(Mock()), Mock(), Mock()).switch_over(Member(0, 0), Member(0, 1))
 

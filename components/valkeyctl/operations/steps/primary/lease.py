@@ -118,10 +118,12 @@ class LeaseStrategy(SwitchoverStrategy):
         lease = self._read_lease()
         if lease is not None and self._ignores_leases(current):
             clear_holder(self.api, ref.namespace, lease)
-            self._read_lease()
+            lease = self._read_lease()
+        # An agent may have given up waiting for its switchover, which is still running.
+        is_running = lease is not None and lease.previous_holder is not None and not self._ignores_leases(to)
         # Switch over directly if the Lease has no holder, or names the target although it is not primary. The latter
         # means that the agents run another failover mode, as after an interrupted topology change.
-        if self._holder in (None, to):
+        if self._holder is None or (self._holder == to and not is_running):
             decide = until_switched(to, current)
             loop.reconcile(
                 lambda spec, view: decide(replace(spec, external_election=False), view), SWITCHOVER_TIMEOUT_S, wanted=to

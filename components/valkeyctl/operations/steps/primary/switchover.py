@@ -75,12 +75,12 @@ class GroupLoop(Routing):
         `has_current_agents` means that no Pod is outdated, so that the agents use this release and this failover mode.
         The primary's agent then gets the first attempt, as it does from `valkeyctl switchover`.
         """
-        self.require_routing(f"switch over from {current} to {to}")
         self.mode.await_reachable(to, self)
         if has_current_agents and self._is_distant and self._request_promotion(to, current):
             self.operation.record_step(CompletedStep(f"{current}: switch over to {to}"))
             self.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S)
         else:
+            self.require_routing(f"switch over from {current} to {to}")  # An agent makes this check itself.
             self.mode.switch_over(to, current, self)
         self.on_primary_changed(to)
 
