@@ -134,10 +134,13 @@ def ensure_endpoints(
 
 def read_endpoints(api: Api, namespace: str, instance: str) -> EndpointSlices:
     """Read the slices. Raises ApiNotFoundError without the base slice (`ensure_endpoints`), or another KubeError."""
-    # Read in the reverse order of writing, so that the base slice is never newer than `-rw`.
     ro = replicas_service_name(instance)
-    base = api.get(slice_path(namespace, ro))
     listed = list_slices(api, namespace, instance)
+    base = next((one for one in listed if one["metadata"]["name"] == ro), None)
+    if base is None:
+        # It may have lost its label. Read in the reverse order of writing, so that it is never newer than `-rw`.
+        base = api.get(slice_path(namespace, ro))
+        listed = list_slices(api, namespace, instance)
     names = set(slice_names(instance)) - {ro}
     return EndpointSlices(instance, base, {name: one for one in listed if (name := one["metadata"]["name"]) in names})
 

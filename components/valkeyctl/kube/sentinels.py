@@ -47,16 +47,23 @@ def trusted_sentinel_config(config: SentinelConfig | None, namespace: str, insta
 
 @dataclass(frozen=True)
 class SentinelAccess:
-    """Everything needed to reconcile a group's Sentinels: spec, discovery, dialer and monitoring credentials."""
+    """Everything needed to reconcile a group's Sentinels: spec, discovery, dialer and monitoring credentials.
+
+    Attributes:
+        pool: Open connections for `observe`, which otherwise opens its own.
+    """
 
     config: SentinelConfig
     spec: SentinelSpec
     discovery: SentinelDiscovery
     dialer: Dialer
     monitor_as: Credentials
+    pool: ConnectionPool | None = None
 
     def observe(self, timeout_s: float) -> Mapping[Member, SentinelOutcome]:
         """Query each Sentinel once, for at most `timeout_s` seconds. Read-only. Raises KubeError."""
+        if self.pool is not None:
+            return query_sentinels(self.pool, self.spec, self.discovery())
         with ConnectionPool(self.dialer, timeout_s=timeout_s) as pool:
             return query_sentinels(pool, self.spec, self.discovery())
 

@@ -89,7 +89,9 @@ class AssignmentProvider(Provider):
         Idempotent: it adopts an existing instance, and completes a partly formed one.
         """
         retained = {key: olds[key] for key in _RETAINED_OUTPUTS if key in olds}
-        outputs = update(self.topology(olds, news), request.engine, formed=is_formed(olds))
+        has_valid_tokens = request.run.has_valid_tokens.pop(request.key, False)
+        topology = self.topology(olds, news)
+        outputs = update(topology, request.engine, formed=is_formed(olds), has_valid_tokens=has_valid_tokens)
         return {**retained, **news, **outputs}
 
     def on_read(self, id_: str, props: Props, request: Request) -> dynamic.ReadResult:
@@ -145,6 +147,7 @@ class AssignmentProvider(Provider):
                 observed = read_drift(topology, query, was_ready=is_ready(olds))
         preview.log_agents(olds, agents.result(), engine)
         has_rejected_tokens = bool(agents.result().rejected)
+        request.run.has_valid_tokens[request.key] = agents.result().confirms_tokens
         if observed is None:
             return True
         preview.log_stages(observed.plan, engine)

@@ -24,6 +24,7 @@ class Run:
             preview no rolling update. All Pods restart together, and the new settings may not work with the old Pods.
         outdated_claims: The PVCs that `Preflight` will mark for replacement, by the same key.
         templates: The Pod templates that Pulumi will write, by the resource that rolls them out and by workload.
+        has_valid_tokens: Whether an assignment's `diff` has just confirmed the tokens of its agents.
         refreshed: What each assignment's `read` observed, so that its `diff` need not query every server again.
     """
 
@@ -34,6 +35,7 @@ class Run:
         self.has_downtime: dict[ResourceKey, bool] = {}
         self.outdated_claims: dict[ResourceKey, Sequence[Claim]] = {}
         self.templates: dict[ResourceKey, PlannedTemplates] = {}
+        self.has_valid_tokens: dict[ResourceKey, bool] = {}
         self.refreshed: dict[ResourceKey, DriftObservation] = {}
         self._engine: EngineConnection | None = None
 

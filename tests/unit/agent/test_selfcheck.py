@@ -29,7 +29,7 @@ from valkeyctl.kube.leases.primary import primary_lease_path
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import write_desired_state
 from valkeyctl.operations.steps.pods import agents
-from valkeyctl.operations.steps.pods.agents import check_agents, replace_rejected_tokens
+from valkeyctl.operations.steps.pods.agents import AgentChecks, check_agents, replace_rejected_tokens
 
 POD, PEER = "sessions-s0-0", Member(0, 1)
 ENVIRONMENT = Environment(POD, "valkey", "sessions", "", "", Member(0, 0), architecture="replica")
@@ -208,3 +208,18 @@ def test_missing_permission_of_the_deployer_is_named(agent: Agent) -> None:
 def test_body_that_is_no_token_is_rejected(agent: Agent) -> None:
     for body in (b"x" * 20_000, b"\xff", b"a\r\nb"):
         assert agent.check.respond(Request("POST", SELF_CHECK_PATH, body=body)).status == 400
+
+
+@pytest.mark.parametrize(
+    ("problems", "is_confirmed"),
+    [
+        ({}, False),
+        ({"a": {}, "b": {Problem.PEER: ""}}, True),
+        ({"a": {}, "b": {Problem.TOKEN: ""}}, False),
+        ({"a": {}, "b": {Problem.API: ""}}, False),
+    ],
+)
+def test_update_skips_its_check_only_after_the_tokens_were_confirmed(
+    problems: dict[str, dict[str, str]], *, is_confirmed: bool
+) -> None:
+    assert AgentChecks(problems).confirms_tokens is is_confirmed

@@ -142,7 +142,7 @@ class InstanceStatus:
         shards: The cluster's shard count after the last successful `pulumi up`, or 0 if unknown.
         desired: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
-        shard_ages: The stored ages of the shards. Writes derive them from `primaries`, and ignore this field.
+        shard_ages: The stored ages of the shards. A write reads them again only if `primaries` would change them.
         bootstrap: The progress of the bootstrap, or None if there was none. See `write_bootstrap`.
         follow: What the Job that follows a source has reported last. Only `write_follow` writes it.
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
@@ -325,10 +325,14 @@ def _shard_ages(api: Api, namespace: str, instance: str, status: InstanceStatus)
     """Return the ConfigMap data that adds the shards of `status` to the stored `ShardAges`. Raises KubeError."""
     if not status.formed or not status.primaries:
         return {}
-    stored = api.find(_path(namespace, instance))
-    ages = ShardAges() if stored is None else parse_status(stored).shard_ages
     # Not `observed_at`: during an update, that is still the time of the previous conditions.
-    return {_SHARD_AGES_KEY: _json(ages.after(status.primaries, timestamp(), is_ready=status.phase == Phase.READY))}
+    now = timestamp()
+    is_ready = status.phase == Phase.READY
+    ages = status.shard_ages
+    if not ages.since or ages.after(status.primaries, now, is_ready=is_ready) != ages:
+        stored = api.find(_path(namespace, instance))
+        ages = ShardAges() if stored is None else parse_status(stored).shard_ages
+    return {_SHARD_AGES_KEY: _json(ages.after(status.primaries, now, is_ready=is_ready))}
 
 
 def write_primaries(api: Api, namespace: str, instance: str, primaries: Mapping[str, str]) -> None:

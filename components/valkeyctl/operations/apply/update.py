@@ -3,6 +3,7 @@
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
@@ -13,6 +14,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.labels import CLUSTER, agent_name, backup_name
 from valkeyctl.kube.ownership import prune_stale_managed_fields
+from valkeyctl.kube.parallel import meanwhile
 from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import EXTRA_ORDINAL
 from valkeyctl.kube.records.load_requirements import LoadRequirements
@@ -78,12 +80,15 @@ from valkeyctl.operations.steps.updater import Topology, UpdateContext
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
 
 
-def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[str, Any]:
+def update(
+    topology: Topology, engine: Engine, *, formed: bool = False, has_valid_tokens: bool = False
+) -> dict[str, Any]:
     """Reconcile the instance to its desired state, and return the resource's outputs. Idempotent and resumable.
 
     Args:
         formed: Whether Pulumi's state records that the instance has been Ready. The status ConfigMap records this too,
             but may have been deleted. The output `formed` has the new value.
+        has_valid_tokens: Whether the agents' tokens were just checked. A second check would connect to every Pod again.
 
     Raises:
         ChangeRefusedError: The instance was lost, and would be recreated without its data.
@@ -107,11 +112,15 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         if desired.paused:
             outputs = complete_pause(topology, context)
         else:
+            if context.formed and not has_valid_tokens:
+                _repair_tokens(context)
             _prepare(desired, context)
             outputs = _apply(topology, context)
         _finish(desired, context)
-    _delete_unused_code(desired, api, engine)
-    report_new_losses(status_before, desired, api, engine)
+    families = (agent_name(desired.instance), backup_name(desired.instance))
+    stores = [CodeStore(api, desired.namespace, family, [desired.owner]) for family in families]
+    with meanwhile(*(partial(store.delete_unused, engine) for store in stores)):
+        report_new_losses(status_before, desired, api, engine)
     return outputs
 
 
@@ -314,10 +323,11 @@ def _lock_instance(
     discovery = WatchedDiscovery(api, ref.namespace, ref.instance, desired.port)
     with closing(discovery), ExitStack() as cleanup:
         lease = cleanup.enter_context(hold_update_lease(api, ref, engine))
-        refuse_during_hold(api, ref)
+        # The first lists also start the watches.
+        with meanwhile(partial(refuse_during_hold, api, ref), discovery.workloads, discovery.pods):
+            # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
+            previous = read_status(api, ref.namespace, ref.instance)
         keep_late_settings(desired, discovery, engine)
-        # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
-        previous = read_status(api, ref.namespace, ref.instance)
         if has_never_had_data(previous, formed=formed):
             # If Pulumi's state records a formed instance, that one was lost, and this update starts a new one.
             check_first_contents(desired, api, engine, is_lost=formed)
@@ -348,10 +358,13 @@ def _delete_stray_endpoints(desired: AssignmentInputs, context: UpdateContext) -
         context.engine.info(f"deleted the endpoints of an added selector from Service {service}")
 
 
-def _prepare(desired: AssignmentInputs, context: UpdateContext) -> None:
-    """Repair the agents' tokens and the workloads' managed fields, and begin a change of password Secrets."""
-    if context.formed and (replaced := replace_rejected_tokens(context.discovery, context)):
+def _repair_tokens(context: UpdateContext) -> None:
+    if replaced := replace_rejected_tokens(context.discovery, context):
         context.engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
+
+
+def _prepare(desired: AssignmentInputs, context: UpdateContext) -> None:
+    """Repair the workloads' managed fields, and begin a change of password Secrets."""
     # This can change the Pod templates, on which the plan depends.
     prune_stale_managed_fields(context.api, desired.namespace, context.discovery.workloads())
     disown_template_defaults(context.api, desired.namespace, context.discovery.workloads())
@@ -360,16 +373,11 @@ def _prepare(desired: AssignmentInputs, context: UpdateContext) -> None:
 
 def _finish(desired: AssignmentInputs, context: UpdateContext) -> None:
     """Record that the update is complete, and give up the previous passwords and node ports."""
-    secret_switch.finish(desired, context.api, context.engine)
     settings = {**(desired.settings or {}).get("restart", {}), **desired.live_settings}
     requirements = LoadRequirements.of(settings, desired.modules, cluster=desired.architecture == CLUSTER)
-    write_load_requirements(context.api, desired.namespace, desired.instance, requirements)
-    remove_ended_overrides(desired, context.discovery, context.engine)
+    with meanwhile(partial(write_load_requirements, context.api, desired.namespace, desired.instance, requirements)):
+        secret_switch.finish(desired, context.api, context.engine)
+        remove_ended_overrides(desired, context.discovery, context.engine)
     write_finished(context.api, desired.namespace, desired.instance)
     # Only now have the members stopped redirecting clients to these ports.
     release_node_ports(desired, context.api)
-
-
-def _delete_unused_code(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
-    for family in (agent_name(desired.instance), backup_name(desired.instance)):
-        CodeStore(api, desired.namespace, family, [desired.owner]).delete_unused(engine)

@@ -210,9 +210,11 @@ def _namespaced_kinds(api: Api) -> list[tuple[str, str, str]]:
             continue  # The metrics APIs are often unavailable, and store no objects.
         served = [group["preferredVersion"], *group["versions"]]
         versions += [(group["name"], version["groupVersion"]) for version in served]
+    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+        requests = {key: pool.submit(_resources_of, api, *key) for key in dict.fromkeys(versions)}
     kinds: dict[tuple[str, str], tuple[str, str, str]] = {}
-    for group, version in dict.fromkeys(versions):
-        for resource in _resources_of(api, group, version):
+    for (group, version), request in requests.items():
+        for resource in request.result():
             plural = resource["name"]
             is_counted = "/" not in plural and (group, resource["kind"]) not in _IGNORED_KINDS
             if is_counted and resource.get("namespaced") and {"list", "delete"} <= set(resource.get("verbs") or []):

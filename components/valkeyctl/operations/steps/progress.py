@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum, auto
+from functools import partial
 
 from valkeyctl.dataplane.cluster import steps as cluster
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
@@ -23,6 +24,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError, LeaseHeldError
 from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.leases.reconcile import Lease
+from valkeyctl.kube.parallel import meanwhile
 from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import DesiredState
@@ -298,6 +300,7 @@ class ProgressReporter:
                 used_switchovers=last.used_switchovers,
                 empty=last.empty,
                 shards=last.shards,
+                shard_ages=last.shard_ages,
                 desired=spec,
                 # The retained values keep the time at which they were observed.
                 observed_at=last.observed_at,
@@ -321,10 +324,9 @@ class ProgressReporter:
             else:
                 log_step(self.engine, step)
         if steps:
-            self.recorder.steps(steps)
-            self.write(
-                replace(self.status, applied_steps=(*self.status.applied_steps, *(step.message for step in steps)))
-            )
+            applied = (*self.status.applied_steps, *(step.message for step in steps))
+            with meanwhile(partial(self.recorder.steps, steps)):
+                self.write(replace(self.status, applied_steps=applied))
 
     def progress(self, progress: Progress, prefix: str = "", *, more_to_do: bool = False) -> None:
         """Record newly completed steps, log the phases that have ended, and update the progress line.
@@ -367,9 +369,11 @@ class ProgressReporter:
         self._log_phases()
         self.record_health(health)
         shards = self.status.desired.shards if self.status.desired else 0
+        message = f"{summary} (Valkey {health.server_version})"
+        entry = "; ".join((f"{health.phase}: {summary}", *self._phase_lines))
         self.write(replace(self.status, formed=True, finished=True, shards=shards))
-        self.recorder.phase(str(health.phase), f"{summary} (Valkey {health.server_version})", warning=False)
-        self.record_history(EntryKind.UPDATE, "; ".join((f"{health.phase}: {summary}", *self._phase_lines)))
+        with meanwhile(partial(self.recorder.phase, str(health.phase), message, warning=False)):
+            self.record_history(EntryKind.UPDATE, entry)
         self.engine.info(f"{health.phase}: {summary}")
 
     def record_history(self, kind: EntryKind, message: str) -> None:

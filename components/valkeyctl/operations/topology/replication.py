@@ -66,7 +66,7 @@ from valkeyctl.operations.steps.pods.zones import are_zone_hints_outdated, chang
 from valkeyctl.operations.steps.primary.lease import vacate_stale_lease, vacate_unused_lease
 from valkeyctl.operations.steps.primary.mode import open_strategy
 from valkeyctl.operations.steps.primary.placement import postponed_pin_warning
-from valkeyctl.operations.steps.primary.sentinel import reconcile_sentinels
+from valkeyctl.operations.steps.primary.sentinel import SentinelStrategy, reconcile_sentinels
 from valkeyctl.operations.steps.primary.switchover import (
     SWITCHOVER_TIMEOUT_S,
     GroupLoop,
@@ -580,7 +580,7 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
 
     def finish(self) -> UpdateResult:
         """Return the final state. The group was just reconciled, so a result other than Ready is retried briefly."""
-        observed = self._observe()
+        observed = observe_group(self.session, self._connected_sentinels(), self._reporter.status, TIMEOUT_S)
         if observed.report.phase is not Phase.READY:
             for _ in Poll("the instance to be Ready", FINAL_OBSERVATION_TIMEOUT_S, SLOW_POLL_S):
                 if observed.has_outdated_endpoints:  # A removed replica may have stopped only after the last write.
@@ -615,6 +615,12 @@ class ReplicationUpdater(Updater[GroupInputs, ReplicationSpec]):
 
     def _observe(self) -> ReplicationObservation:
         return observe_group(self.session, self._sentinels, self._reporter.status, TIMEOUT_S)
+
+    def _connected_sentinels(self) -> SentinelAccess | None:
+        """Return the Sentinels with the connections that the reconcile has just used."""
+        if self._sentinels is not None and isinstance(self._mode, SentinelStrategy):
+            return replace(self._sentinels, pool=self._mode.work.sentinel_pool)
+        return self._sentinels
 
     def _health(self, observed: ReplicationObservation, pods: list[PodState]) -> Health:
         health = observed.report

@@ -177,7 +177,7 @@ def test_primary_that_loses_lease_mid_update_does_not_route_clients_back(harness
     router = harness.router(cast("FailoverMode", mode))
 
     def lose_lease(method: str, path: str) -> None:
-        if method == "GET" and path.endswith("-ro") and mode.holds:
+        if method == "GET" and "/endpointslices" in path and mode.holds:
             mode.holds = False
             harness.route_to(OTHER)
 

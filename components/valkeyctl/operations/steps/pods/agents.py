@@ -86,6 +86,11 @@ class AgentChecks:
         doubts = {Problem.TOKEN, Problem.API, Problem.HUNG}
         return {pod for pod, problems in self.problems.items() if doubts.isdisjoint(problems)}
 
+    @property
+    def confirms_tokens(self) -> bool:
+        """Whether some agents have responded, and the API server accepts the tokens of all those."""
+        return bool(self.problems) and self.authenticated == set(self.problems)
+
     def conditions(self, *, is_ready: bool, can_fail_over: bool = False) -> tuple[Condition, ...]:
         """Return `FailoverReady`, or () if it does not apply. Pure.
 
