@@ -3,7 +3,8 @@
 from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Any, Literal, cast
 
-from pydantic import Field, PlainValidator, ValidationError
+from pydantic import Field, GetPydanticSchema, ValidationError
+from pydantic_core import core_schema
 
 from valkeyctl.dataplane.directives.catalog import SETTINGS
 from valkeyctl.dataplane.directives.reserved import reserved_reason
@@ -267,8 +268,11 @@ def _is_independent_of(path: Path, unknown: Collection[str]) -> bool:
     return not any(other in unknown for part in parts for other in _RULE_INPUTS.get(str(part), ()))
 
 
-#: The type of one entry of `valkey:instances`.
-Instance = Annotated[AnyInstance, PlainValidator(_validate_instance)]
+#: The type of one entry of `valkey:instances`. A `PlainValidator` would also build the schemas of all topologies.
+Instance = Annotated[
+    AnyInstance,
+    GetPydanticSchema(lambda _type, _handler: core_schema.no_info_plain_validator_function(_validate_instance)),
+]
 
 
 def to_args(instance: AnyInstance, **location: Any) -> InstanceArgs:
