@@ -17,9 +17,9 @@ from valkeyctl.dataplane.model import (
     pod_name,
     service_of_host,
 )
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, MEMORY_LIMIT_VARIABLE, WorkloadKind, bus_port
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
+lazy from valkeyctl.kube.api.client import Api
 
 AGENT_PORT = 9379
 """The HTTP port for kubelet probes and the peer API."""

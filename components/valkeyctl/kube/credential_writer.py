@@ -17,7 +17,7 @@ from valkeyctl.dataplane.auth.users import is_hash
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import CA_KEY, PASSWORD_KEY, SENTINEL_PASSWORD_KEY, URI_KEY
+from valkeyctl.kube.labels import CA_KEY, PASSWORD_KEY, SENTINEL_PASSWORD_KEY, URI_KEY, uri_scheme
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
 
 Data = Mapping[str, bytes]
@@ -59,11 +59,6 @@ def first_value(spec: ConnectionSecretSpec, data: Data, keys: Sequence[str]) -> 
             remedy="Store the password itself, or remove the user's `connectionSecret`.",
         )
     return next(iter(plain), b"")
-
-
-def uri_scheme(*, tls: bool) -> str:
-    """Return the scheme of the URIs for applications. Few clients accept `valkey`."""
-    return "rediss" if tls else "redis"
 
 
 def with_uri(data: Data) -> dict[str, bytes]:

@@ -225,6 +225,11 @@ def service_host(service: str, namespace: str, cluster_domain: str | None) -> st
     return f"{service}.{namespace}.svc.{cluster_domain}" if cluster_domain else f"{service}.{namespace}.svc"
 
 
+def uri_scheme(*, tls: bool) -> str:
+    """Return the scheme of the URIs for applications. Few clients accept `valkey`."""
+    return "rediss" if tls else "redis"
+
+
 class WorkloadKind(StrEnum):
     """The kind of workload that runs an instance's servers: a StatefulSet per shard, or a Deployment per member."""
 

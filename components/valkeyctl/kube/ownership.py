@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.api.objects import AddedMetadata, Object, annotation_of, owner_of, path_of, terminating
 from valkeyctl.kube.labels import FORCE_ANNOTATION, INSTANCE_LABEL, OWNER_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.managed_fields import is_pulumi_manager, owns
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
+lazy from valkeyctl.kube.api.client import Api
 
 #: The kinds in an instance that belong to no namespace.
 CLUSTER_SCOPED = frozenset({"ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"})

@@ -1,4 +1,4 @@
-"""Importing `valkey_components` leaves the user's process as it was."""
+"""Importing `valkey_components` leaves the user's process as it was, and loads only what a program needs."""
 
 import subprocess
 import sys
@@ -30,3 +30,11 @@ def test_import_changes_no_signal_handler_hook_or_sdk_function(tmp_path: Path) -
     executor.write_text(PROGRAM)
     result = subprocess.run([sys.executable, executor], capture_output=True, text=True, check=True)
     assert result.stdout == "[]\n"
+
+
+def test_program_loads_no_client_and_no_code_of_the_jobs() -> None:
+    """Every command would pay for them. A module that only annotates with `Api` or `Command` imports it lazily."""
+    code = "import sys, valkey_components.settings; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert "valkey_components.cluster" in loaded
+    assert not {"urllib3", "valkey", "valkeyctl.backup.storage"}.intersection(loaded)

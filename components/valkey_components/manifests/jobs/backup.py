@@ -9,8 +9,6 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any, cast
 
-from valkeyctl.backup import scratch
-from valkeyctl.backup.dataset import encoding_settings
 from valkeyctl.backup.names import (
     JOB_NAME_VARIABLE,
     RECORD_VARIABLE,
@@ -19,8 +17,6 @@ from valkeyctl.backup.names import (
     ViaFile,
     storage_url,
 )
-from valkeyctl.backup.report import EXIT_PERMANENT
-from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, SERVICES, URL_VARIABLE, VOLUME_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP, RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE
 from valkeyctl.kube.api.objects import with_added
@@ -40,9 +36,13 @@ from valkeyctl.kube.labels import (
     system_secret_name,
 )
 from valkeyctl.kube.pods.variables import escape_dollars
-from valkeyctl.operations.inputs.buckets import bucket_access
 from valkeyctl.operations.inputs.props import NAMESPACE_REFERENCE, BucketAccess
 from valkeyctl.operations.inputs.retention import FLAGS, RetentionInputs
+lazy from valkeyctl.backup import scratch
+lazy from valkeyctl.backup.dataset import encoding_settings
+lazy from valkeyctl.backup.report import EXIT_PERMANENT
+lazy from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, SERVICES, URL_VARIABLE, VOLUME_VARIABLE
+lazy from valkeyctl.operations.inputs.buckets import bucket_access
 
 from ...args.jobs.backup import Backup, Destination, JobSettings, Pvc
 from ...args.jobs.schedule import mean_interval_s, shortest_interval_s
@@ -67,8 +67,6 @@ _TMP_DIR = "/tmp"  # noqa: S108 - a volume of the Pod
 _RCLONE_IN_IMAGE = "/usr/local/bin/rclone"
 #: The environment variable with the contents of the scratch server's config file.
 _SCRATCH_CONFIG = "SCRATCH_CONFIG"
-_SCRATCH_FILE = f"{scratch.DIRECTORY}/{scratch.CONFIG_FILE}"
-_START_SCRATCH = f'printf %s "${_SCRATCH_CONFIG}" >{_SCRATCH_FILE} && exec valkey-server {_SCRATCH_FILE}'
 #: Seconds in which a terminating Job deletes its unfinished files.
 _GRACE_S = 30
 #: A CronJob needs a schedule even if it is suspended.
@@ -376,9 +374,10 @@ def _scratch_part(pod: JobPod) -> Part:
     config = {name: str(value) for name, value in spec.config.items()}
     sources = _module_sources(spec)
     config_text = escape_dollars(scratch.server_config(config, modules_input(spec)))
+    config_file = f"{scratch.DIRECTORY}/{scratch.CONFIG_FILE}"
     server = {
         **base_container(SCRATCH_CONTAINER, spec.server_image, spec.resources),
-        "command": ["sh", "-c", _START_SCRATCH],
+        "command": ["sh", "-c", f'printf %s "${_SCRATCH_CONFIG}" >{config_file} && exec valkey-server {config_file}'],
         "env": _variables(scratch.ENVIRONMENT | {_SCRATCH_CONFIG: config_text}),
         "restartPolicy": "Always",
         "volumeMounts": [mount, *sources.mounts],

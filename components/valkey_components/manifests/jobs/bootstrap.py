@@ -1,14 +1,14 @@
 """The template of the Job that fills an instance, and the description of its origin for `pulumi up`."""
 
 from valkeyctl.backup.names import ANY_INSTANCE_OPTION, LATEST, RELAXED_OPTION, SOURCE_INSTANCE_OPTION
-from valkeyctl.backup.restore.versions import has_relaxed_check
-from valkeyctl.backup.storage import URL_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP, RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import PASSWORD_KEY, SOURCE_SECRETS_DIR
 from valkeyctl.kube.pods.variables import escape_dollars
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.operations.inputs.props import BootstrapSpec
+lazy from valkeyctl.backup.restore.versions import has_relaxed_check
+lazy from valkeyctl.backup.storage import URL_VARIABLE
 
 from ...args.instance import InstanceSettings
 from ...args.jobs.backup import Destination

@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
 
-from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.info import (
     ListedReplica,
     StillLoadingError,
@@ -20,6 +19,7 @@ from valkeyctl.dataplane.info import (
 from valkeyctl.dataplane.model import CONSENT_LINE, MAX_REPLICAS, Address, Endpoint, Member, member_of_host
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.view import Absent, ObservedServer, ObservedServers, Role, Unreachable
+lazy from valkeyctl.dataplane.connection.client import Command
 
 MEMBER_TIMEOUT_S = 10.0
 """Seconds to wait for unresponsive members before the best responding member is promoted."""

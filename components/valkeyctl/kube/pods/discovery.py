@@ -10,7 +10,6 @@ from typing import Any
 
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, member_of_host, pod_name
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, age_s, condition_of, path_of, terminating
 from valkeyctl.kube.labels import (
@@ -34,6 +33,7 @@ from valkeyctl.kube.pods.workloads import (
     requested_members,
     workload_path,
 )
+lazy from valkeyctl.kube.api.client import Api
 
 
 class PodDiscovery[M: Member](ABC):

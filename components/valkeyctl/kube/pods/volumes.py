@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.kube.api.client import Api, Lister
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import Object, age_s, path_of, terminating, timestamp
 from valkeyctl.kube.api.quantity import quantity
@@ -18,6 +17,7 @@ from valkeyctl.kube.labels import DATA_VOLUME, MANAGER, OUTDATED_ANNOTATION, REC
 from valkeyctl.kube.pods.expansion import Expansion, expansion_of
 from valkeyctl.kube.pods.workloads import is_observed, storage_of, workload_path
 from valkeyctl.kube.records.storage import Storage
+lazy from valkeyctl.kube.api.client import Api, Lister
 
 #: The reclaim annotation of a temporary replica's PVC. Pulumi overwrites it if the spec keeps that replica.
 TEMPORARY = "Temporary"

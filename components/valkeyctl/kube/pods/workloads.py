@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from http import HTTPStatus
 from typing import NamedTuple
 
-from valkeyctl.kube.api.client import Api, Lister
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
 from valkeyctl.kube.labels import (
@@ -26,6 +25,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.managed_fields import ManualChange, manual_changes
 from valkeyctl.kube.pods.size import is_resizing
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage
+lazy from valkeyctl.kube.api.client import Api, Lister
 
 
 def workload_path(kind: WorkloadKind, namespace: str | None, name: str | None = None) -> str:

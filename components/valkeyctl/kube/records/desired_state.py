@@ -30,7 +30,6 @@ from valkeyctl.dataplane.model import (
 )
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.view import CONFIGURATION_WARNING, Condition, Status
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.api.objects import AddedMetadata, Object, owner_of, path_of
 from valkeyctl.kube.labels import (
@@ -43,6 +42,7 @@ from valkeyctl.kube.labels import (
     pod_host,
 )
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
+lazy from valkeyctl.kube.api.client import Api
 
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.

@@ -19,8 +19,15 @@ from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, ExternalAddress, Migration
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.api.objects import AddedMetadata
-from valkeyctl.kube.credential_writer import uri_scheme
-from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, primary_service_name, replicas_service_name, service_host
+from valkeyctl.kube.labels import (
+    CLUSTER,
+    FAILOVER,
+    REPLICA,
+    primary_service_name,
+    replicas_service_name,
+    service_host,
+    uri_scheme,
+)
 from valkeyctl.kube.pods.size import Size
 from valkeyctl.kube.records.desired_state import (
     COMPUTED,
