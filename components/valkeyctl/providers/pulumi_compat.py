@@ -67,8 +67,8 @@ _PROBE_INTERVAL_S = 0.25
 _WATCH_INTERVAL_S = 0.5
 #: How long an orphaned provider waits for running requests to stop before it exits anyway.
 _ORPHAN_GRACE_S = 60.0
-#: How long the event loop runs to send the first registrations. If that is too short, they are sent later.
-_SEND_REGISTRATIONS_S = 0.05
+#: More turns of the event loop than the SDK needs to serialize a registration. An idle turn takes microseconds.
+_TURNS_TO_SEND = 500
 #: Allocations between two runs of the garbage collector. Nearly all objects of a program live until it ends.
 _GC_THRESHOLD = 100_000
 
@@ -165,8 +165,15 @@ def start_providers() -> None:
     The SDK would send the first one when the program has ended. This runs the callbacks of Outputs in the middle of the
     program, so the components must not call it.
     """
+
+    async def send() -> None:
+        if stack := pulumi.runtime.get_root_resource():
+            await stack.urn.future()  # Every registration names its parent.
+        for _ in range(_TURNS_TO_SEND):
+            await asyncio.sleep(0)
+
     if run_event_loop_until := getattr(sys.modules.get("pulumi.runtime.sync_await"), "_sync_await", None):
-        run_event_loop_until(asyncio.sleep(_SEND_REGISTRATIONS_S))
+        run_event_loop_until(send())
 
 
 def await_registrations_first() -> None:

@@ -1,10 +1,10 @@
 """The project's `__main__.py`, with and without an installed checkout."""
 
-import asyncio
 import json
 import runpy
 import subprocess
 import sys
+import threading
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -16,6 +16,7 @@ from tests.unit.components.recording import Engine, record
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PROGRAM = CHECKOUT / "__main__.py"
+REGISTRATION_TIMEOUT_S = 30
 #: Pulumi's language host prints a RunError without a traceback.
 HOST = """
 import runpy, sys, pulumi
@@ -63,30 +64,29 @@ def test_program_exports_each_instance_and_creates_its_namespace_first() -> None
 def test_program_registers_its_namespace_before_it_declares_the_instances() -> None:
     """Pulumi starts a provider process with its first resource, and the program need not wait for that."""
     config = {"valkey:instances": json.dumps({"cache": {"persistence": False}})}
-    registered: list[str] = []
-    sleep = asyncio.sleep
+    registered = threading.Event()
+    new_resource = Engine.new_resource
 
-    async def wait_for_registration(_: float) -> None:
-        for _ in range(1000):
-            if "valkey" not in (call.args[1].name for call in register.call_args_list):
-                await sleep(0.01)
+    def register(engine: Engine, args: Any) -> Any:
+        if args.typ.endswith(":Namespace"):
+            registered.set()
+        return new_resource(engine, args)
 
     def create_instances(*_: object) -> dict[str, Any]:
-        registered.extend(call.args[1].name for call in register.call_args_list)
+        assert registered.wait(REGISTRATION_TIMEOUT_S)  # This blocks the event loop, as the real function does.
         return {}
 
     def run() -> None:
-        with mock.patch("asyncio.sleep", wait_for_registration):
-            runpy.run_path(str(PROGRAM))
+        runpy.run_path(str(PROGRAM))
 
     with (
         mock.patch("valkey_components.settings.read_stack_config", return_value=(config, frozenset())),
         mock.patch("valkey_components.create_instances", create_instances),
         mock.patch("valkeyctl.providers.pulumi_compat.adapt_program"),
-        mock.patch.object(Engine, "new_resource", autospec=True, side_effect=Engine.new_resource) as register,
+        mock.patch.object(Engine, "new_resource", register),
     ):
         record(run)
-    assert "valkey" in registered
+    assert registered.is_set()
 
 
 def test_own_program_can_call_run_and_ends_without_a_walk_of_the_outputs_for_each_resource() -> None:
