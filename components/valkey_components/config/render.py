@@ -26,7 +26,7 @@ from valkeyctl.dataplane.memory_budget import (
     limit_for,
 )
 from valkeyctl.dataplane.model import CLIENT_PORT
-from valkeyctl.dataplane.settings import directive, loadmodule_directive, paused_directives
+from valkeyctl.dataplane.settings import HOT_KEYS_DIRECTIVE, directive, loadmodule_directive, paused_directives
 from valkeyctl.operations.inputs.instance import StartInputs
 
 from ..args.cluster import ClusterSettings
@@ -351,9 +351,20 @@ def _defaults(args: Settings) -> dict[str, str]:
         defaults.update(CLUSTER_DEFAULTS)
         if is_at_least(args.server_image, 9, 0):
             defaults.update(SLOT_MIGRATION_DEFAULTS)
+    if is_at_least(args.server_image, 9, 2):
+        defaults.update(DEFAULTS_SINCE_9_2)
     if args.tls:
         defaults.update(tls.client_auth_directive(args.tls.client_auth))
     return defaults
+
+
+DEFAULTS_SINCE_9_2 = {
+    # For `valkeyctl top`. With Valkey's sample of 1%, this window resolves 20 accesses a second.
+    HOT_KEYS_DIRECTIVE: "16",
+    "hotkeys-window-seconds": "5",
+    # Cached `EVAL` scripts evict keys, and their compiled form takes as much again outside `maxmemory`.
+    "maxmemory-scripts": "3%",
+}
 
 
 CLUSTER_DEFAULTS = {

@@ -22,6 +22,8 @@ STALE_READS_DIRECTIVE = "replica-serve-stale-data"
 FORKLESS_INFRASTRUCTURE = "forkless-infrastructure-enabled"
 FORKLESS_POLICY = "forkless-policy"
 PREFER_FORKLESS = "prefer-forkless"
+#: The number of keys that `HOTKEYS` tracks, from Valkey 9.2 on. 0 turns it off.
+HOT_KEYS_DIRECTIVE = "hotkeys-top-k"
 #: Directives of earlier versions that a server accepts and ignores, unless it still lists them in `CONFIG GET`.
 OBSOLETE_DIRECTIVES = (
     "dynamic-hz",

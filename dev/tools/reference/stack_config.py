@@ -237,6 +237,12 @@ def defaults() -> Iterator[str]:
                 "yes and prefer-forkless, from Valkey 9.2.2 on",
                 "Saves and full syncs copy no pages.",
             ),
+            (
+                "`hotkeys-top-k`, `hotkeys-window-seconds`",
+                "16 and 5, from Valkey 9.2 on",
+                "`valkeyctl top` reads them.",
+            ),
+            ("`maxmemory-scripts`", "3%, from Valkey 9.2 on", "Cached `EVAL` scripts would evict keys."),
             ("`hash-seed`", "A generated secret, on Valkey 9.1 and later", "A `SCAN` survives a change of primary."),
             (
                 "`appendonly`",

@@ -10,12 +10,13 @@ from tests.integration.providers.replication_env import PASSWORD
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.cli.main import app
 from valkeyctl.dataplane.auth import acl
+from valkeyctl.dataplane.info import minor_version_tuple
 
 OPERATOR = {"user": acl.OPERATOR, "secretName": "sessions-auth", "key": "password"}
 
 
 def add_operator(servers: Fleet | ReplicationGroup, *, cluster: bool) -> None:
-    rules = acl.server_rules(cluster=cluster)[acl.OPERATOR]
+    rules = acl.server_rules(cluster=cluster, version=minor_version_tuple(servers.version) or ())[acl.OPERATOR]
     for member in servers.spec.members:
         servers.execute(member, "ACL", "SETUSER", acl.OPERATOR, "on", f">{PASSWORD}", *rules)
 

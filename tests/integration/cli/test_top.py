@@ -15,6 +15,7 @@ from tests.integration.providers.cluster_env import running
 from tests.integration.providers.replication_env import FIRST, PASSWORD, SECOND, GroupEnv, group_env
 from tests.support.core import each_version
 from tests.unit.kube.fake_api import FakeApi
+from valkey_components.config.versions import image_of, is_at_least
 from valkeyctl.cli.load import keys
 
 pytestmark = pytest.mark.slow
@@ -84,6 +85,29 @@ def test_named_clients_of_a_pod_are_told_apart_and_can_be_closed(env: GroupEnv, 
         command = printed.partition("valkeyctl connect sessions -n valkey --pod <pod> -- ")[2].splitlines()[0]
         assert group.execute(FIRST, *command.replace("<ID>", str(ids["report"])).split()) == 1
         assert {one["name"] for one in checkout.client_list()} & ids.keys() == {"checkout"}
+
+
+@pytest.mark.core
+@pytest.mark.slow
+@each_version
+def test_most_accessed_key_is_found_without_an_eviction_policy(env: GroupEnv, tmp_path: Path, version: str) -> None:
+    """Only Valkey 9.2 and later can. For the others, a note gives the alternatives."""
+    is_supported = is_at_least(image_of(version), 9, 2)
+    if is_supported:
+        env.group.execute(FIRST, "CONFIG", "SET", "hotkeys-top-k", 16)
+
+    def names_the_key() -> bool:
+        with env.group.client(FIRST) as client:
+            client.set("celebrity", "v")
+            client.mget(["celebrity"] * 5000)
+        output = valkeyctl(env.fake, tmp_path, "top", "--keys").stdout
+        assert ("hotkeys-top-k" in output) is not is_supported
+        return "celebrity" in output.partition("most accessed keys")[2]
+
+    if is_supported:
+        eventually(names_the_key)
+    else:
+        assert not names_the_key()
 
 
 @each_version

@@ -371,7 +371,7 @@ BAD: dict[str, Bad] = {
     ),
     "unknown keyspace event class": _bad(
         {"config": {"notify-keyspace-events": "KEA!"}},
-        '.config.notify-keyspace-events = "KEA!": must contain only the characters Ag$lshzxeKEtmdn',
+        '.config.notify-keyspace-events = "KEA!": must contain only the characters Ag$lshzxeKEtmdnp',
     ),
     "percentile above 100": _bad(
         {"config": {"latency-tracking-info-percentiles": "50 101"}},

@@ -42,7 +42,9 @@ def desired_users(environment: Environment) -> dict[str, User]:
     stored = AppliedUsers(environment)
     users = {
         name: User(name, tuple(map(password_hash, applied.passwords(name).accepted)), rules)
-        for name, rules in server_rules(cluster=environment.architecture == CLUSTER).items()
+        for name, rules in server_rules(
+            cluster=environment.architecture == CLUSTER, version=environment.server_version
+        ).items()
     }
     if sentinel_hashes := desired_sentinel_hashes(environment):
         users[SENTINEL] = User(SENTINEL, sentinel_hashes, SENTINEL_RULES_ON_SERVERS)

@@ -77,6 +77,11 @@ def _detail_tables(load: Load) -> Iterator[_Table]:
     yield _Table(("largest keys", *key_columns), [(_shorten(one.key), *_key_cells(one)) for one in load.keys.largest])
     hottest = [(_shorten(one.key), str(one.frequency), *_key_cells(one)) for one in load.keys.hottest or ()]
     yield _Table(("hottest keys", "frequency", *key_columns), hottest)
+    accessed = [
+        (_shorten(one.key), f"{one.accesses_per_second:,}", str(one.database), one.pod)
+        for one in load.keys.most_accessed or ()
+    ]
+    yield _Table(("most accessed keys", "per second", "db", "pod"), accessed)
 
 
 def _key_notes(keys: KeyReport) -> Iterator[str]:

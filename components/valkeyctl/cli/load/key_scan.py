@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from itertools import batched
 from typing import Any, NamedTuple, cast
 
+from valkeyctl.cli.load.slow_log import escape
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS
 from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.info import keys_by_database, parse_info
@@ -63,6 +64,11 @@ for slot = tonumber(ARGV[1]), tonumber(ARGV[2]) do
 end
 return counts
 """
+
+
+def display_name(name: bytes) -> str:
+    """Return the name of a key for display, cut after `NAME_BYTES`."""
+    return escape(name[:NAME_BYTES]) + ("..." if len(name) > NAME_BYTES else "")
 
 
 class Key(NamedTuple):

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
 
-from valkeyctl.cli.load.key_scan import NAME_BYTES, UNKNOWN, Key, KeySample, sample_server
+from valkeyctl.cli.load.hot_keys import HotKey, read_hot_keys
+from valkeyctl.cli.load.key_scan import UNKNOWN, Key, KeySample, display_name, sample_server
 from valkeyctl.cli.load.sample import Sample, ServerSample
 from valkeyctl.cli.load.slow_log import escape
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, ConnectionPool
@@ -57,7 +58,8 @@ class KeyReport:
 
     Attributes:
         sampled: The number of keys in the sample, out of the `total` on the sampled `pods`.
-        hottest: None if the servers do not count accesses.
+        hottest: The sampled keys with the highest LFU counters, or None under another eviction policy.
+        most_accessed: The result of `read_hot_keys`.
         notes: What the sample lacks.
     """
 
@@ -67,6 +69,7 @@ class KeyReport:
     pods: Sequence[str]
     largest: Sequence[KeyLoad]
     hottest: Sequence[KeyLoad] | None
+    most_accessed: Sequence[HotKey] | None
     prefixes: Sequence[PrefixLoad]
     notes: Sequence[str]
 
@@ -84,6 +87,9 @@ def sample_keys(
     selected = {member: endpoints[member] for member in sorted({*sources, *counting})}
     if not selected:
         raise ValkeyctlError("cannot sample the keys", cause="no member responds", remedy="Run `valkeyctl status`.")
+    # Before the sample, whose own accesses the servers would count.
+    most_accessed = read_hot_keys(pool, {member: endpoints[member] for member in servers}, _SHOWN)
+    is_counted = bool(counting) or most_accessed is not None
     budget_s = min(budget_s, _MAX_BUDGET_S)
     turns = math.ceil(len(selected) / MAX_PARALLEL)
     query = partial(sample_server, budget_s=budget_s / turns, limit=_MAX_KEYS // len(selected), counting=counting)
@@ -105,8 +111,9 @@ def sample_keys(
         pods=[endpoints[member].pod for member in sources if member in samples],
         largest=_highest(sizes, "size_bytes"),
         hottest=_highest(accesses, "frequency") if counting else None,
+        most_accessed=most_accessed,
         prefixes=by_prefix(sizes),
-        notes=[*(f"Not sampled: {error.message}" for error in errors), *_notes(sizes, is_counted=bool(counting))],
+        notes=[*(f"Not sampled: {error.message}" for error in errors), *_notes(sizes, is_counted=is_counted)],
     )
 
 
@@ -130,7 +137,7 @@ def _highest(samples: Sequence[KeySample], attribute: str) -> list[KeyLoad]:
     best = [(key, sample) for sample in samples for key in dict.fromkeys(heapq.nlargest(_SHOWN, sample.keys, value))]
     return [
         KeyLoad(
-            escape(key.name[:NAME_BYTES]) + ("..." if len(key.name) > NAME_BYTES else ""),
+            display_name(key.name),
             sample.pod,
             sample.database,
             key.type.decode(),
@@ -213,6 +220,7 @@ def _notes(samples: Sequence[KeySample], *, is_counted: bool) -> Iterator[str]:
         yield f"The sizes omit {count:,} sampled keys of the module type {kind.decode()}, which may be slow to measure."
     if not is_counted:
         yield (
-            "To see the hottest keys, set `maxmemory-policy` to `allkeys-lfu` or `volatile-lfu` under `config`. "
-            "Both let a full server evict keys, so they suit only a cache."
+            "To see the hottest keys, use Valkey 9.2 with `hotkeys-top-k` above 0, or set `maxmemory-policy` to "
+            "`allkeys-lfu` or `volatile-lfu` under `config`. Both let a full server evict keys, so they suit "
+            "only a cache."
         )

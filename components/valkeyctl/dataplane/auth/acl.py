@@ -1,7 +1,7 @@
 """The built-in ACL users of servers and Sentinels: their names, their rules, and the ACL file format (ADR 20).
 
-Every rule must be valid on every supported version, because a server does not start with an unknown command in its ACL
-file.
+Every rule must be valid on every version that gets it, because a server does not start with an unknown command in its
+ACL file.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -139,6 +139,8 @@ TOP_COMMANDS = (
     *("eval_ro", "memory|usage", "object|freq", "pttl", "readonly", "scan", "select", "type"),
 )
 """The commands of `valkeyctl top` in every topology. Those that sample keys need all keys, but return no value."""
+TOP_COMMANDS_SINCE_9_2 = ("hotkeys|get",)
+"""The commands of `valkeyctl top` that only a server of a known version gets, because older ones reject them."""
 NO_EVICT = ("CLIENT", "NO-EVICT", "ON")
 """The command that exempts a connection of a system user from `maxmemory-clients`."""
 AGENT_COMMANDS = (
@@ -322,9 +324,11 @@ Source: https://valkey.io/topics/sentinel/, "Sentinel and Valkey authentication"
 """
 
 
-def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
+def server_rules(*, cluster: bool, version: tuple[int, ...] = ()) -> Mapping[str, Rules]:
     """Return the rules of `DEFAULT` and the `INSTANCE_USERS` by name, for a cluster or for a replication group."""
     shared = (*ROLLOUT_COMMANDS, *TYPE_SCAN_COMMANDS, *PAUSE_COMMANDS, *TOP_COMMANDS, *AGENT_COMMANDS)
+    if version >= (9, 2):
+        shared += TOP_COMMANDS_SINCE_9_2
     # `BACKUP` also reads an instance that is the source of another one.
     backup = (*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ()), *SOURCE_COMMANDS, *TRACKING_COMMANDS)
     if cluster:

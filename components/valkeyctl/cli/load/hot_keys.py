@@ -1,0 +1,47 @@
+"""The keys that servers of Valkey 9.2 report as the most accessed ones, under any eviction policy.
+
+A server samples its clients' commands, so no key is missed for being outside our own sample. Source:
+https://valkey.io/commands/hotkeys-get/.
+"""
+
+import heapq
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, cast
+
+from valkeyctl.cli.load.key_scan import display_name
+from valkeyctl.dataplane.connection.client import Client, raise_errors
+from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.settings import HOT_KEYS_DIRECTIVE, parse_config_get
+
+
+@dataclass(frozen=True)
+class HotKey:
+    """One key on one server, with the estimated rate of its reads and writes in the server's last window."""
+
+    key: str
+    pod: str
+    database: int
+    accesses_per_second: int
+
+
+def read_hot_keys(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint], count: int) -> list[HotKey] | None:
+    """Return the `count` most accessed keys of all servers, or None if none of them reports any ranking."""
+    rankings = {member: one for member, one in pool.each(endpoints, _query).items() if isinstance(one, list)}
+    if not rankings:
+        return None
+    keys = (
+        HotKey(display_name(entry[b"key"]), endpoints[member].pod, entry[b"db"], entry[b"qps"])
+        for member, ranking in sorted(rankings.items())
+        for entry in ranking
+    )
+    return heapq.nlargest(count, keys, key=lambda key: key.accesses_per_second)
+
+
+def _query(client: Client) -> list[dict[bytes, Any]] | None:
+    (config,) = raise_errors(client.execute([("CONFIG", "GET", HOT_KEYS_DIRECTIVE)]))
+    if parse_config_get(config).get(HOT_KEYS_DIRECTIVE, "0") == "0":
+        return None
+    (entries,) = raise_errors(client.execute([("HOTKEYS", "GET")]))
+    return [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in cast("list[list[Any]]", entries)]
