@@ -5,14 +5,17 @@ Source: `resolveBgsaveType`, `startBgsaveForReplication` and the callers of `ser
 
 from collections.abc import Mapping
 
+from valkeyctl.dataplane.memory_budget import MemoryBudget
 from valkeyctl.dataplane.settings import FORKLESS_INFRASTRUCTURE, FORKLESS_POLICY, PREFER_FORKLESS
 
 from ..args.cluster import ClusterSettings
 from ..args.replication import ReplicationSettings
 from .versions import has_reliable_forkless
 
-#: The values without which a save, a sync or a rewrite forks. A directive that is not set has this value.
-_WITHOUT_FORKS = {"appendonly": "no", "dual-channel-replication-enabled": "no", "repl-compression": "no"}
+#: The directives that make a full sync fork, unless they have their default, `no`.
+_FORKING_DIRECTIVES = ("dual-channel-replication-enabled", "repl-compression")
+
+Settings = ClusterSettings | ReplicationSettings
 
 
 def forkless_defaults(image: str, config: Mapping[str, str]) -> dict[str, str]:
@@ -22,15 +25,24 @@ def forkless_defaults(image: str, config: Mapping[str, str]) -> dict[str, str]:
     return {FORKLESS_INFRASTRUCTURE: "yes", FORKLESS_POLICY: PREFER_FORKLESS}
 
 
-def never_forks(args: ClusterSettings | ReplicationSettings, settings: Mapping[str, str]) -> bool:
-    """Return whether no routine work forks a server with these effective `settings`."""
-    if not has_reliable_forkless(args.server_image) or settings.get(FORKLESS_POLICY) != PREFER_FORKLESS:
-        return False
-    if any(settings.get(name, value) != value for name, value in _WITHOUT_FORKS.items()):
-        return False
-    # A slot migration always forks. So does every save with a module that has not opted in, which no spec shows.
-    if isinstance(args, ClusterSettings) or args.modules:
+def default_budget(args: Settings, settings: Mapping[str, str], limit: int) -> MemoryBudget:
+    """Return the division of `limit` bytes for the work that still forks with these effective `settings`."""
+    if never_forks(args, settings):
+        return MemoryBudget.forkless(limit)
+    return MemoryBudget.forkless_sync(limit) if _syncs_without_fork(args, settings) else MemoryBudget(limit)
+
+
+def never_forks(args: Settings, settings: Mapping[str, str]) -> bool:
+    """Return whether no routine work forks a server. A slot migration and an AOF rewrite always do."""
+    if not _syncs_without_fork(args, settings) or isinstance(args, ClusterSettings) or settings["appendonly"] == "yes":
         return False
     # A forkless backup passes through a file, which must not get the Pod with the only copy evicted.
     has_place_for_file = args.persistence is not None or args.replicas > 0
     return args.backup is None or has_place_for_file
+
+
+def _syncs_without_fork(args: Settings, settings: Mapping[str, str]) -> bool:
+    if not has_reliable_forkless(args.server_image) or settings.get(FORKLESS_POLICY) != PREFER_FORKLESS:
+        return False
+    # Every save forks with a module that has not opted in, and no spec shows whether it has.
+    return not args.modules and all(settings.get(name, "no") == "no" for name in _FORKING_DIRECTIVES)

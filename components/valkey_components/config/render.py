@@ -35,7 +35,7 @@ from ..args.replication import ReplicationSettings
 from ..args.search import COORDINATOR_SETTING, module_arguments
 from ..args.validation import size_bytes
 from ..manifests.network import tls
-from .forkless import forkless_defaults, never_forks
+from .forkless import default_budget, forkless_defaults, never_forks
 from .validate import is_applied
 from .versions import catalog_of, image_of, is_at_least, is_supported_release, older_minor_versions
 
@@ -192,14 +192,16 @@ def _unsupported_by_older_versions(args: Settings) -> dict[str, str]:
     During an upgrade, the agents of Pods that are not yet replaced skip these settings and apply the rest. The result
     is empty if the image tag has no version.
     """
-    desired = sorted(settings_input(args)["live"].items())
+    live = settings_input(args)["live"]
+    desired = sorted(live.items())
+    has_raised_share = MemoryBudget(memory_limit(args) or 0, int(live.get(MAXMEMORY, 0))).raised_percent > 0
 
     def unsupported(older: Catalog) -> Iterator[str]:
         for name, value in desired:
             if name not in older.kinds or name in older.start_only or value_problem(name, older.kinds[name], value):
                 yield name
         # An older server forks, so it keeps its lower `maxmemory`.
-        if exceeds_forking_share(args) and MAXMEMORY not in args.config:
+        if has_raised_share:
             yield from (MAXMEMORY, OUTPUT_BUFFER_LIMIT)
 
     minors = older_minor_versions(args.server_image)
@@ -258,7 +260,7 @@ def headroom_warning(args: Settings) -> str:
     limit = memory_limit(args)
     settings = _effective_settings(args)
     maxmemory = memory_bytes(settings.get(MAXMEMORY, "0"))
-    if not limit or not maxmemory or maxmemory <= _default_budget(args, settings, limit).maxmemory:
+    if not limit or not maxmemory or maxmemory <= default_budget(args, settings, limit).maxmemory:
         return ""
     needed = limit_for(maxmemory, is_forkless=never_forks(args, settings))
     return (
@@ -324,14 +326,10 @@ def _effective_settings(args: Settings) -> dict[str, str]:
     if MAXMEMORY in settings:
         budget = MemoryBudget(limit, memory_bytes(settings[MAXMEMORY])).directives()
     else:
-        budget = _default_budget(args, settings, limit).directives()
+        budget = default_budget(args, settings, limit).directives()
     # The last entry for a client class wins, so `config` overrides only the classes that it names.
     output_limits = f"{budget[OUTPUT_BUFFER_LIMIT]} {settings.get(OUTPUT_BUFFER_LIMIT, '')}"
     return {**budget, **settings, OUTPUT_BUFFER_LIMIT: output_limits}
-
-
-def _default_budget(args: Settings, settings: Mapping[str, str], limit: int) -> MemoryBudget:
-    return MemoryBudget.forkless(limit) if never_forks(args, settings) else MemoryBudget(limit)
 
 
 def _defaults(args: Settings) -> dict[str, str]:

@@ -45,6 +45,8 @@ CROWDED_PERCENT = 70
 """The same for `MemoryBudget.crowded`."""
 FORKLESS_PERCENT = 80
 """The same for `MemoryBudget.forkless`. Below 1 GiB, the server's fixed overhead would leave too little."""
+FORKLESS_SYNC_PERCENT = 60
+"""The same for `MemoryBudget.forkless_sync`. At 70%, an AOF rewrite under 12,000 writes a second reaches the guard."""
 # Valkey's own defaults. The budget never raises them.
 _VALKEY_QUERY_BUFFER = 1024 * MIB
 _VALKEY_BULK_LENGTH = 512 * MIB
@@ -79,19 +81,28 @@ class MemoryBudget:
     @classmethod
     def forkless(cls, limit: int) -> MemoryBudget:
         """Return the default budget of a server for which no routine work forks."""
-        if limit < _SMALL_LIMIT:
-            return cls(limit)
-        return cls(limit, limit * FORKLESS_PERCENT // 100 + _extra_backlog(limit))
+        return cls(limit, _raised_maxmemory(limit, FORKLESS_PERCENT))
+
+    @classmethod
+    def forkless_sync(cls, limit: int) -> MemoryBudget:
+        """Return the default budget of a server whose full syncs do not fork, although other work does."""
+        return cls(limit, _raised_maxmemory(limit, FORKLESS_SYNC_PERCENT))
+
+    @property
+    def raised_percent(self) -> int:
+        """Return the share of `forkless` or `forkless_sync` if `maxmemory` is that raised default, and otherwise 0."""
+        shares = (FORKLESS_PERCENT, FORKLESS_SYNC_PERCENT)
+        return next((percent for percent in shares if self.maxmemory == _raised_maxmemory(self.limit, percent)), 0)
 
     @property
     def has_forkless_share(self) -> bool:
-        """Return whether `maxmemory` is the larger default of `forkless`."""
-        return self._default_maxmemory < self.maxmemory == self.forkless(self.limit).maxmemory
+        """Return whether `maxmemory` is the raised default of `forkless`."""
+        return self.raised_percent == FORKLESS_PERCENT
 
     @property
     def is_default(self) -> bool:
-        """Return whether `maxmemory` is one of the two defaults, and so follows the limit."""
-        return self.maxmemory == self._default_maxmemory or self.has_forkless_share
+        """Return whether `maxmemory` is one of the defaults, and so follows the limit."""
+        return self.maxmemory == self._default_maxmemory or self.raised_percent > 0
 
     @property
     def maxmemory(self) -> int:
@@ -174,6 +185,11 @@ class MemoryBudget:
 def _default_share(limit: int) -> int:
     small = min(limit, _SMALL_LIMIT)
     return (small * SMALL_PERCENT + (limit - small) * LARGE_PERCENT) // 100
+
+
+def _raised_maxmemory(limit: int, percent: int) -> int | None:
+    """Return `maxmemory` for a higher share than the usual one, or None if the limit is too small for that."""
+    return limit * percent // 100 + _extra_backlog(limit) if limit >= _SMALL_LIMIT else None
 
 
 def _extra_backlog(limit: int) -> int:

@@ -104,12 +104,13 @@ FORKING = replace(FORKLESS, maxmemory=MemoryBudget(1024 * MIB).maxmemory)
     ("new", "used", "needs_consent"),
     [
         (FORKING, 800 * MB, True),
+        (replace(FORKING, maxmemory=MemoryBudget.forkless_sync(1024 * MIB).maxmemory), 800 * MB, True),
         (FORKING, None, True),
         (FORKING, 400 * MB, False),
         (replace(FORKING, maxmemory=500 * MB), 800 * MB, False),
         (MemorySpec(1600 * MIB, MemoryBudget(1600 * MIB).maxmemory, "allkeys-lru"), 800 * MB, False),
     ],
-    ids=["full", "unknown", "fits", "explicit maxmemory", "the suggested limit"],
+    ids=["module", "AOF", "unknown", "fits", "explicit maxmemory", "the suggested limit"],
 )
 def test_even_a_cache_needs_consent_to_evict_for_forks(
     new: MemorySpec, used: int | None, *, needs_consent: bool

@@ -100,7 +100,7 @@ def desired_config(
         new_memory_limit: The memory limit of a new Pod. If it is larger, directives that need more memory are
             postponed.
         unsupported: The directives to postpone until the Pod has another version of the server. `maxmemory` stands
-            for a server that still forks, and only its increase to the forkless share is postponed.
+            for a server that still forks, and only its increase to a forkless share is postponed.
         in_sync: The result of `count_in_sync_replicas`. An increase of `min-replicas-to-write` is postponed until
             enough replicas are in sync, because the primary would refuse all writes meanwhile.
         awaits_volume: Whether only a new Pod has a PVC. Otherwise every member would fork at once, and fill the disk of
@@ -150,7 +150,7 @@ def desired_config(
 
 
 def _rises_to_forkless_share(before: Mapping[str, str], maxmemory: str, limit: int) -> bool:
-    if not maxmemory.isdigit() or not MemoryBudget(limit, int(maxmemory)).has_forkless_share:
+    if not maxmemory.isdigit() or not MemoryBudget(limit, int(maxmemory)).raised_percent:
         return False
     return 0 < int(before.get(MAXMEMORY, "0")) < int(maxmemory)
 

@@ -152,11 +152,11 @@ def describe_unwanted_eviction(old: MemorySpec, new: MemorySpec, measured: Measu
 
 
 def describe_eviction_for_forks(old: MemorySpec, new: MemorySpec, measured: Measurement) -> str:
-    """Return the eviction that follows from losing the forkless share, as with a new AOF or module, or "". Pure.
+    """Return the eviction that follows from losing a forkless share, as with a new AOF or module, or "". Pure.
 
     It needs consent even for a cache, because such a change of the spec does not show that it takes memory away.
     """
-    loses_share = old.budget.has_forkless_share and new.budget.is_default and not new.budget.has_forkless_share
+    loses_share = new.budget.is_default and new.budget.raised_percent < old.budget.raised_percent
     if not loses_share or not is_lower(new.maxmemory, old.maxmemory) or new.policy == DEFAULT_POLICY:
         return ""
     enough = f"a limit of {format_limit(limit_for(old.maxmemory or 0))} keeps the current `maxmemory`"

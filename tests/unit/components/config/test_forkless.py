@@ -7,9 +7,11 @@ import pytest
 from pydantic import ValidationError
 
 from tests.support.specs import IN_MEMORY
+from tests.unit.components.recording import declare
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import base_file, config_data, headroom_warning, live_file, settings_input
 from valkeyctl.agent.config.live import desired_config, forks_until_replaced, unsupported_directives
+from valkeyctl.backup.names import VIA_FILE_VARIABLE
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, fit_to_limit, limit_for
 
 GIB = 1024 * MIB
@@ -45,9 +47,7 @@ def test_group_that_never_forks_gets_80_percent(keys: dict[str, Any]) -> None:
         {"version": "9.1"},
         {"version": "9.2.1"},
         {"version": None, "image": "valkey/valkey:9.2"},
-        {"persistence": VOLUME},
         {"modules": MODULES},
-        {"replicas": 0, "backup": BACKUP},
         {"config": {"forkless-policy": "require-fork"}},
         {"config": {"forkless-infrastructure-enabled": False}},
         {"config": {"dual-channel-replication-enabled": True}},
@@ -55,14 +55,34 @@ def test_group_that_never_forks_gets_80_percent(keys: dict[str, Any]) -> None:
     ],
     ids=str,
 )
-def test_any_routine_fork_keeps_the_lower_share(keys: dict[str, Any]) -> None:
+def test_sync_that_forks_keeps_the_lower_share(keys: dict[str, Any]) -> None:
     assert maxmemory_mib(group(**keys)) == 518
 
 
-def test_cluster_and_small_limit_keep_the_lower_share() -> None:
+def test_rewrites_migrations_and_streamed_backups_leave_60_percent() -> None:
     resources = {"limits": {"memory": "1Gi"}}
-    assert maxmemory_mib(ClusterArgs.model_validate(IN_MEMORY | {"version": "9.2", "resources": resources})) == 518
-    assert maxmemory_mib(group("512Mi")) == 256
+    assert maxmemory_mib(ClusterArgs.model_validate(IN_MEMORY | {"version": "9.2", "resources": resources})) == 620
+    assert maxmemory_mib(group(persistence=VOLUME)) == maxmemory_mib(group(replicas=0, backup=BACKUP)) == 620
+
+
+def test_small_limit_keeps_the_lower_share() -> None:
+    assert maxmemory_mib(group("512Mi")) == maxmemory_mib(group("512Mi", persistence=VOLUME)) == 256
+
+
+@pytest.mark.parametrize(
+    ("keys", "via_file"),
+    [
+        ({}, ["replicas"]),
+        ({"persistence": VOLUME, "config": {"appendonly": False}}, ["all"]),
+        ({"persistence": VOLUME}, []),
+    ],
+    ids=str,
+)
+def test_backup_passes_through_a_file_only_without_room_for_a_fork(keys: dict[str, Any], via_file: list[str]) -> None:
+    program = declare("replica", version="9.2", resources={"limits": {"memory": "1Gi"}}, backup=BACKUP, **keys)
+    spec = program["CronJob sessions-backup"].inputs["spec"]
+    (job,) = spec["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    assert [one["value"] for one in job["env"] if one["name"] == VIA_FILE_VARIABLE] == via_file
 
 
 @pytest.mark.parametrize(
