@@ -33,7 +33,7 @@ from valkeyctl.cli.memory import (
 from valkeyctl.cli.moving import bootstrap_conditions, moved_conditions
 from valkeyctl.cli.placement import eviction_commands, partition_advice, partition_warning, with_remedy
 from valkeyctl.cli.roles.history import LastPromotion, last_promotion
-from valkeyctl.cli.rollout import trial_conditions, with_volume_changes
+from valkeyctl.cli.rollout import canary_conditions, with_volume_changes
 from valkeyctl.cli.volumes import expansion_conditions
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
@@ -214,7 +214,7 @@ def _overview(found: FoundInstance, transport: str) -> Overview:
             is_cluster = found.architecture == CLUSTER
             observation = _observe_cluster(found, dialer) if is_cluster else _observe_group(found, dialer, transport)
             limits = read_limits(discovery)
-            added = (*guard_conditions(discovery, dialer, observation.outcomes.values()), *trial_conditions(discovery))
+            added = (*guard_conditions(discovery, dialer, observation.outcomes.values()), *canary_conditions(discovery))
         except ValkeyctlError as error:
             result = _unreachable(recorded, found, error)
         else:

@@ -10,7 +10,7 @@ from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import EVICTABLE_LABEL, INSTANCE_LABEL, WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.proof import find_untried, pods_by_workload, proven_servers, unproven_copies
+from valkeyctl.kube.pods.proven import find_unproven, pods_by_workload, proven_servers, unreliable_copies
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.pods.uptime import crashed_containers
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
@@ -19,26 +19,26 @@ from valkeyctl.kube.pods.workloads import kind_of, name_of
 CONTAINERS_PROVEN = "ContainersProven"
 
 
-def trial_conditions(discovery: MemberDiscovery) -> Iterator[Condition]:
+def canary_conditions(discovery: MemberDiscovery) -> Iterator[Condition]:
     """Yield the condition `ContainersProven` while it is false. Raises KubeError."""
     pods = discovery.pods()
     workloads = discovery.workloads()
-    untried = find_untried(workloads, pods)
+    unproven = find_unproven(workloads, pods)
     owned = pods_by_workload(workloads, pods)
-    unproven: list[Object] = []
+    unreliable: list[Object] = []
     kept: list[Object] = []
     for workload in workloads:
         own = owned[name_of(workload)]
-        if found := unproven_copies(workload, own, untried, discovery.api.now()):
-            unproven += found
-            kept += proven_servers(own, untried)
-    if not unproven:
+        if found := unreliable_copies(workload, own, unproven, discovery.api.now()):
+            unreliable += found
+            kept += proven_servers(own, unproven)
+    if not unreliable:
         return
     # A paused Deployment recreates an evicted Pod from the old template, so its agents hold off no eviction.
     refuses_evictions = kind_of(workloads[0]) is WorkloadKind.STATEFULSET and _has_budget_for_copies(discovery)
     effect = f", so a drain cannot evict {_names(kept)}" if refuses_evictions else ""
-    crashed = [pod for pod in unproven if crashed_containers(pod)]
-    if crashed or any(map(untried.has_crashed, workloads)):
+    crashed = [pod for pod in unreliable if crashed_containers(pod)]
+    if crashed or any(map(unproven.has_crashed, workloads)):
         cause = f"of {_names(crashed)} have crashed" if crashed else "have crashed during an update"
         message = (
             f"the new containers {cause}{effect}. Revert the change, and run `pulumi up`. "
@@ -47,7 +47,7 @@ def trial_conditions(discovery: MemberDiscovery) -> Iterator[Condition]:
         yield Condition(CONTAINERS_PROVEN, Status.FALSE, "Crashed", message)
     else:
         message = (
-            f"the new containers of {_names(unproven)} have not run for `rollout.minReadySeconds` yet{effect}. "
+            f"the new containers of {_names(unreliable)} have not run for `rollout.minReadySeconds` yet{effect}. "
             "If they never do, revert the change, and run `pulumi up`"
         )
         yield Condition(CONTAINERS_PROVEN, Status.FALSE, "OnTrial", message)
@@ -66,7 +66,7 @@ def with_volume_changes(discovery: MemberDiscovery, pods: Sequence[PodState]) ->
 
 
 def _has_budget_for_copies(discovery: MemberDiscovery) -> bool:
-    """Return whether the instance is known to have a PodDisruptionBudget that an untried Pod can leave."""
+    """Return whether the instance is known to have a PodDisruptionBudget that an unproven Pod can leave."""
     budgets: list[Object] = []
     with suppress(ApiForbiddenError):
         path = path_of("policy/v1", "poddisruptionbudgets", discovery.namespace)

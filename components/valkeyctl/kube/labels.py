@@ -18,7 +18,7 @@ SHARD_LABEL = "valkeyctl/shard"
 ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
 #: On a Pod: `primary` or `replica`, set by the Pod's agent. Informational only.
 ROLE_LABEL = "valkeyctl/role"
-#: On an unready or untried Pod that is not the last copy: no PodDisruptionBudget selects it. Set by its agent.
+#: On an unready or unproven Pod that is not the last copy: no PodDisruptionBudget selects it. Set by its agent.
 EVICTABLE_LABEL = "valkeyctl/evictable"
 #: Marks the Pod of a temporary replica, which the rules that spread the members do not count.
 TEMPORARY_LABEL = "valkeyctl/temporary"
@@ -70,7 +70,7 @@ CONTROLLER_REVISION_LABEL = "controller-revision-hash"
 MEMORY_LIMIT_ANNOTATION = "valkeyctl/memory-limit"
 MEMORY_LIMIT_FILE = "resized-memory-limit"
 #: On a workload: the record of the containers that are proven, as JSON (ADR 17).
-PROOF_ANNOTATION = "valkeyctl/proven"
+PROVEN_ANNOTATION = "valkeyctl/proven"
 #: On a server or Sentinel Pod: a digest of its agent and scripts.
 CODE_ANNOTATION = "valkeyctl/code"
 #: On a server Pod: the hash of the files that require a restart. A change marks the Pods as outdated.

@@ -53,7 +53,7 @@ def is_evicted(group: ReplicationGroup, pod: str, *, dry_run: bool = False) -> b
     return True
 
 
-def trial_messages(group: ReplicationGroup) -> list[str]:
+def canary_messages(group: ReplicationGroup) -> list[str]:
     (status,) = json.loads(group.stack.valkeyctl("status", "-n", group.namespace, "--json"))
     return [one["message"] for one in status["conditions"] if one["type"] == "ContainersProven"]
 
@@ -68,7 +68,7 @@ def test_drain_spares_the_old_pod_of_a_failed_rollout(deployment: Deployment[Any
     while time.monotonic() < ends_at:
         assert not any(is_evicted(group, pod) for pod in old_pods)
         time.sleep(0.5)
-    (message,) = trial_messages(group)
+    (message,) = canary_messages(group)
     assert f"a drain cannot evict {old_pods[0]}" in message
     assert "Revert the change" in message
 
@@ -79,7 +79,7 @@ def test_revert_keeps_the_old_pod_and_admits_drains_again(deployment: Deployment
     assert "`rollout.minReadySeconds`" not in deployment.stack.run("up", "--yes", timeout_s=ROLLOUT_TIMEOUT_S).output
     assert kept <= set(deployment.pod_uids().values())
     deployment.assert_nothing_lost()
-    assert trial_messages(group) == []
+    assert canary_messages(group) == []
     primary = group.primary()
     eventually("a drain may evict the primary", lambda: is_evicted(group, primary, dry_run=True), timeout_s=30)
 

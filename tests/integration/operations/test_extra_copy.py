@@ -20,11 +20,11 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import TEMPORARY_LABEL
 from valkeyctl.operations.apply import publication
-from valkeyctl.operations.observe import trials
+from valkeyctl.operations.plan import canary
 from valkeyctl.operations.steps.pods import watch
 from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.steps.rollout import canary, temporary_replicas
-from valkeyctl.operations.steps.rollout.execute import ClusterRollout, GroupRollout
+from valkeyctl.operations.steps.rollout import temporary_replicas
+from valkeyctl.operations.steps.rollout.servers import ClusterRollout, GroupRollout
 from valkeyctl.operations.steps.updater import DriftObservation
 
 NEW = "r2"
@@ -241,11 +241,11 @@ def test_extra_copy_can_become_permanent(instance: Instance, fake: FakeApi) -> N
 def test_new_release_is_tried_once_and_on_the_extra_copy(instance: Instance, monkeypatch: pytest.MonkeyPatch) -> None:
     tried_on: list[list[str]] = []
 
-    def record_pods(_pod: dict[str, Any]) -> int:
-        tried_on.append(sorted(instance.sets.revisions()))
-        return 0
+    def record_pods(goal: str, *_: object) -> None:
+        if "with the new code" in goal:
+            tried_on.append(sorted(instance.sets.revisions()))
 
-    monkeypatch.setattr(trials, "liveness_timeout_s", record_pods)
+    monkeypatch.setattr(canary, "count_down", record_pods)
     monkeypatch.setattr(publication, "read_release", Mock(return_value="0.7.0"))
     instance.roll_out()
     assert tried_on

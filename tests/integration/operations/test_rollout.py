@@ -32,7 +32,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations.steps.pods import watch as pod_watch
 from valkeyctl.operations.steps.pods.repair import scale_down_drained_shards
 from valkeyctl.operations.steps.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.steps.rollout import evict
+from valkeyctl.operations.steps.rollout import evict, replacer
 from valkeyctl.operations.steps.scale_in import replicas as scale_in
 from valkeyctl.operations.topology import cluster as cluster_topology
 from valkeyctl.providers.assignment import SlotAssignmentProvider
@@ -210,7 +210,7 @@ def test_shard_missing_from_pulumi_state_is_scaled_to_zero(
 def test_rollout_fails_if_controller_does_not_observe_generation(
     env: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(evict, "CONTROLLER_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(replacer, "CONTROLLER_TIMEOUT_S", 0.5)
     one = env.fake.objects[f"{SETS}/sessions-s1"]
     one["metadata"]["generation"], one["status"]["observedGeneration"] = 2, 1
     with pytest.raises(UpdateFailedError, match="did not observe sessions-s1"):

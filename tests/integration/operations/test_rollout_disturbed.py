@@ -11,7 +11,7 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.rollout import plan_roles
 from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.view import ClusterView
-from valkeyctl.operations.steps.rollout import evict, execute
+from valkeyctl.operations.steps.rollout import evict, servers
 from valkeyctl.operations.steps.scale_in import replicas as scale_in
 
 __all__ = ["env", "two_replicas"]
@@ -72,7 +72,7 @@ def test_empty_replica_is_rejoined_during_pdb_wait(env: RolloutEnv, monkeypatch:
 
 
 def test_empty_replica_is_rejoined_during_switchover(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(execute, "SWITCHOVER_TIMEOUT_S", 15.0)
+    monkeypatch.setattr(servers, "SWITCHOVER_TIMEOUT_S", 15.0)
     lost: list[Member] = []
 
     def planned(spec: ClusterSpec, view: ClusterView) -> ClusterPlan:
@@ -81,7 +81,7 @@ def test_empty_replica_is_rejoined_during_switchover(env: RolloutEnv, monkeypatc
             recreate_empty(env, *lost)
         return plan_roles(spec, view)
 
-    monkeypatch.setattr(execute, "plan_roles", planned)
+    monkeypatch.setattr(servers, "plan_roles", planned)
     env.sets.declare("r2")
     assert env.update(workload_revision="r2")["phase"] == "Ready"
     assert lost

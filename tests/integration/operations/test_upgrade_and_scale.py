@@ -18,7 +18,7 @@ from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import ClusterView
-from valkeyctl.operations.observe import trials
+from valkeyctl.operations.observe import canaries
 from valkeyctl.operations.steps.progress import UpdateFailedError
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -74,7 +74,7 @@ def test_new_code_is_rolled_out_before_slots_migrate_to_new_shard(older: Rollout
 def test_new_containers_are_rolled_out_before_slots_migrate_to_new_shard(
     older: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(trials, "running_s", lambda _pod, _now: 60)
+    monkeypatch.setattr(canaries, "running_s", lambda _pod, _now: 60)
     older.sets.pod_spec["initContainers"] = [{"name": "added"}]
     declare_newer(older, 3, "8.1")
     for member in older.fleet.spec.members:

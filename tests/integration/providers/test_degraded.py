@@ -20,7 +20,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.leases.reconcile import AGENT_TIMING, AgentLock, ensure_lease
 from valkeyctl.operations.steps.primary import switchover
 from valkeyctl.operations.steps.progress import UpdateFailedError
-from valkeyctl.operations.steps.rollout import execute
+from valkeyctl.operations.steps.rollout import servers
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
 
 WEBHOOK_IS_DOWN = 500
@@ -64,7 +64,7 @@ def test_no_replica_is_evicted_if_the_primary_crashes_during_the_routing_check(e
 
 
 def test_rollout_finishes_if_every_routing_check_is_slow(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(execute, "MAX_STEP_AGE_S", 0.0)
+    monkeypatch.setattr(servers, "MAX_STEP_AGE_S", 0.0)
     env.sets.declare("r2")
     assert env.update(workload_revision="r2")["phase"] == "Ready"
     assert len(env.sets.made) == 3

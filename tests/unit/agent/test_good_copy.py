@@ -140,7 +140,7 @@ def test_label_is_removed_when_the_other_copy_is_uncertain(monkeypatch: pytest.M
 def test_ordinary_start_writes_no_label_and_reads_the_shard_once(monkeypatch: pytest.MonkeyPatch) -> None:
     read_shard = Mock(return_value=([workload(0)], {Member(0, 1): READY_POD}))
     monkeypatch.setattr(eviction, "read_shard", read_shard)
-    monkeypatch.setattr(eviction, "TRIAL_INTERVAL_S", 0.0)
+    monkeypatch.setattr(eviction, "CANARY_INTERVAL_S", 0.0)
     assert labels_written(polled(), [False, False, True, True], {}) == []
     read_shard.assert_called_once()
 

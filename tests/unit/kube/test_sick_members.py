@@ -13,7 +13,7 @@ from valkeyctl.kube.labels import MAX_FAILED_STARTS
 from valkeyctl.kube.pods.diagnosis import suggest_fixes
 from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of
 from valkeyctl.operations.steps.pods.watch import OVERLOAD_TIMEOUT_S, check_overloaded
-from valkeyctl.operations.steps.rollout.evict import _crashes_on_old_config
+from valkeyctl.operations.steps.rollout.replacer import _crashes_on_old_config
 
 MEMBER = Member(0, 0)
 PREFIX = "1:M 26 Dec 2026 14:37:37.614"

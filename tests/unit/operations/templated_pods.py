@@ -15,7 +15,8 @@ from valkeyctl.kube.labels import CONTROLLER_REVISION_LABEL
 from valkeyctl.kube.pods.digests import template_digest
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState, read_pod_states
-from valkeyctl.operations.observe.trials import Trials
+from valkeyctl.operations.observe.canaries import observe_canaries
+from valkeyctl.operations.plan.canary_model import ObservedCanaries
 from valkeyctl.operations.plan.rollout_model import ObservedShard, PendingWork
 from valkeyctl.operations.steps.rollout.canary import Canary
 
@@ -92,8 +93,8 @@ class Shard(MemberDiscovery):
     def states(self) -> list[PodState]:
         return read_pod_states(self, [member for shard in (self, *self.others) for member in shard.members])
 
-    def trials(self) -> Trials:
-        return Trials(self, self.states())
+    def observe(self) -> ObservedCanaries:
+        return observe_canaries(self, self.states())
 
     def crash(self, ordinal: int, container: Object) -> None:
         """Replace the status of a member's server or agent container."""
@@ -105,6 +106,12 @@ class Shard(MemberDiscovery):
         canary = Canary(self, Deadline(0, 30), min_ready_s, has_modules)
         canary.begin(self.states())
         return canary
+
+
+def check(canary: Canary, observed: ObservedCanaries) -> None:
+    """Raise the failure of a new Pod, as each pass of an update does."""
+    if failure := canary.failure(observed):
+        raise failure.as_error()
 
 
 @dataclass

@@ -16,6 +16,7 @@ from tests.unit.operations.templated_pods import (
     Object,
     Servers,
     Shard,
+    check,
     restarted,
     rolled_out_to_replicas,
     template,
@@ -29,9 +30,10 @@ from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.pods.workloads import ChangedImage, revision_of
 from valkeyctl.operations.inputs.props import GroupInputs
 from valkeyctl.operations.inputs.templates import PlannedTemplate
+from valkeyctl.operations.observe.canaries import observe_canaries
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.pending import PendingWrites
-from valkeyctl.operations.observe.trials import Trials
+from valkeyctl.operations.plan.canary import RESPONSIVE_S
 from valkeyctl.operations.plan.model import Observed, UpdatePlan
 from valkeyctl.operations.plan.rollout import plan_rollout
 from valkeyctl.operations.plan.rollout_model import (
@@ -46,13 +48,13 @@ from valkeyctl.operations.plan.rollout_preview import preview_rollout
 from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.plan.waits import wait_before
 from valkeyctl.operations.report.waits import describe_waits
-from valkeyctl.operations.steps.rollout.canary import RESPONSIVE_S, Canary
+from valkeyctl.operations.steps.rollout.canary import Canary
 
 REPLACE_LAST = Replace((Member(0, 0),))
 SWITCH_OVER = SwitchPrimaries({0: 2})
 SERVERS: Any = Servers()
 MORE_MEMORY: Object = {"resources": {"requests": {"cpu": "200m", "memory": "2Gi"}, "limits": {"memory": "2Gi"}}}
-UNTRIED: dict[str, Object] = {
+UNPROVEN: dict[str, Object] = {
     "variable": VARIABLE,
     "image": {"version": "9.1.1"},
     "configuration": {"config": {"databases": 32}},
@@ -60,7 +62,7 @@ UNTRIED: dict[str, Object] = {
     "user": {"podSecurityContext": {"runAsUser": 1000}},
     "agent": {"agent": {"resources": {"limits": {"memory": "128Mi"}}}},
 }
-TRIED: dict[str, Object] = {
+PROVEN: dict[str, Object] = {
     "restart": {"restart": "now"},
     "label": {"podLabels": {"team": "shop"}},
     "toleration": {"scheduling": {"tolerations": [{"key": "dedicated", "operator": "Exists"}]}},
@@ -77,10 +79,10 @@ def pending(
 ) -> str:
     """Return what an update waits for before `step`, or ""."""
     canary = canary or shard.begin()
-    trials = Trials(shard, pods or shard.states())
-    canary.check(trials)
-    canary.record_results(trials)
-    hold = wait_before(step, servers, rollout_pods(trials.pods), canary.waits(trials))
+    observed = observe_canaries(shard, pods or shard.states())
+    check(canary, observed)
+    canary.record_results(observed)
+    hold = wait_before(step, servers, rollout_pods(observed.pods), canary.waits(observed))
     if hold is None:
         return ""
     assert isinstance(hold, Hold)
@@ -90,8 +92,8 @@ def pending(
 
 def next_step(shard: Shard, primary: int) -> RolloutStep:
     servers: Any = Servers(primary=primary)
-    trials = shard.trials()
-    return plan_rollout(servers, rollout_pods(trials.pods), RolloutOptions(), shard.begin().waits(trials))
+    observed = shard.observe()
+    return plan_rollout(servers, rollout_pods(observed.pods), RolloutOptions(), shard.begin().waits(observed))
 
 
 def preview(shard: Shard, planned: Object, min_ready_s: int = 60, taken_back: tuple[FieldPath, ...] = ()) -> list[str]:
@@ -104,7 +106,7 @@ def preview(shard: Shard, planned: Object, min_ready_s: int = 60, taken_back: tu
     plan = UpdatePlan(replaced=tuple(pod for pod in pods if pod.needs_replacement))
     assert plan.replaced
     desired = GroupInputs(instance="sessions", replicas=len(pods) - 1, min_ready_s=min_ready_s)
-    return list(describe_waits(desired, plan, Trials(shard, pods, writes)))
+    return list(describe_waits(desired, plan, observe_canaries(shard, pods, writes)))
 
 
 def with_new_code() -> Object:
@@ -113,9 +115,9 @@ def with_new_code() -> Object:
     return declared
 
 
-@pytest.mark.parametrize("change", UNTRIED)
+@pytest.mark.parametrize("change", UNPROVEN)
 def test_last_old_pod_stays_until_a_new_one_has_run_as_the_preview_says(change: str) -> None:
-    declared = template(**UNTRIED[change])
+    declared = template(**UNPROVEN[change])
     assert preview(Shard(), declared) == [
         "keep an old Pod until a new one has run for 60 s (`rollout.minReadySeconds`)"
     ]
@@ -128,10 +130,10 @@ def test_last_old_pod_stays_until_a_new_one_has_run_as_the_preview_says(change: 
     assert pending(rolled_out_to_replicas(declared, age_s=60)) == ""
 
 
-@pytest.mark.parametrize("change", TRIED)
+@pytest.mark.parametrize("change", PROVEN)
 @pytest.mark.parametrize("is_mutated", [False, True], ids=["plain", "mutating admission"])
 def test_same_containers_do_not_wait(change: str, *, is_mutated: bool) -> None:
-    declared = template(**TRIED[change])
+    declared = template(**PROVEN[change])
     before = Shard()
     shard = rolled_out_to_replicas(declared)
     for pod in (*before.pods(), *shard.pods()) if is_mutated else ():
@@ -236,14 +238,14 @@ def test_init_container_that_has_completed_is_no_exit() -> None:
     assert pending(shard) == ""
 
 
-@pytest.mark.parametrize("second_change", [TRIED["label"], UNTRIED["image"]], ids=["label", "image"])
+@pytest.mark.parametrize("second_change", [PROVEN["label"], UNPROVEN["image"]], ids=["label", "image"])
 def test_second_change_during_an_unfinished_rollout_keeps_the_pod_from_before_it(second_change: Object) -> None:
     shard = rolled_out_to_replicas(template(**VARIABLE))
     declared = template(**VARIABLE, **second_change)
     assert preview(shard, declared)
     shard.declare(declared)
     demoted: Any = Servers(primary=2)
-    (announced,) = preview_rollout(demoted, rollout_pods(shard.trials().pods), RolloutOptions())
+    (announced,) = preview_rollout(demoted, rollout_pods(shard.observe().pods), RolloutOptions())
     assert announced.startswith("replace Pods: s0-1, then switch over from s0-2 to s0-0, then s0-2, then switch over")
     assert announced.endswith("then s0-0")
 
@@ -261,7 +263,7 @@ def test_second_change_during_an_unfinished_rollout_keeps_the_pod_from_before_it
 def test_old_pods_that_differ_only_by_admission_or_a_label_need_no_switch_back() -> None:
     shard = Shard()
     shard.create(2, 100)["spec"]["containers"].append({"name": "injected"})
-    shard.declare(template(**TRIED["label"]))
+    shard.declare(template(**PROVEN["label"]))
     shard.create(1, 1)
     shard.declare(template(**VARIABLE))
     for primary in (1, 2):
@@ -276,7 +278,7 @@ def test_only_a_pod_with_the_same_containers_proves_those_of_a_shard(*, is_recor
     servers = Servers(primary=1, shard_count=2)
     step = Replace((Member(1, 0),))
     plan = UpdatePlan(replaced=tuple(transformed.states()))
-    assert list(describe_waits(GroupInputs(replicas=2, min_ready_s=60), plan, shard.trials()))
+    assert list(describe_waits(GroupInputs(replicas=2, min_ready_s=60), plan, shard.observe()))
     transformed.create(2, 10)
     transformed.create(1, 1)
     assert "sessions-s1-2 to run for 60 s" in pending(shard, step, servers=servers)
@@ -299,7 +301,7 @@ def test_added_shard_proves_nothing_by_having_no_record() -> None:
 
 def test_revert_with_a_label_announces_no_wait() -> None:
     shard = rolled_out_to_replicas(template(**VARIABLE))
-    assert preview(shard, template(**TRIED["label"])) == []
+    assert preview(shard, template(**PROVEN["label"])) == []
 
 
 def test_revert_without_replicas_announces_no_replacement_of_the_temporary_ones() -> None:
@@ -318,7 +320,7 @@ def test_completed_update_proves_its_containers_and_forgets_the_previous_ones() 
     canary = shard.begin()
     shard.create(0, 0)
     canary.record_completed(shard.members)
-    assert preview(shard, template(**VARIABLE, **TRIED["restart"])) == []
+    assert preview(shard, template(**VARIABLE, **PROVEN["restart"])) == []
     assert preview(shard, template())
 
 
@@ -363,7 +365,7 @@ def test_switchover_precedes_the_wait_if_the_old_primary_can_follow() -> None:
     assert pending(rolled_out_to_replicas(template(version="9.1.1", **VARIABLE)), SWITCH_OVER) == ""
 
 
-@pytest.mark.parametrize("change", [UNTRIED["configuration"], MORE_MEMORY, {"automaticFailover": False}])
+@pytest.mark.parametrize("change", [UNPROVEN["configuration"], MORE_MEMORY, {"automaticFailover": False}])
 def test_switchover_waits_if_the_old_primary_could_not_follow(change: Object) -> None:
     assert pending(rolled_out_to_replicas(template(**VARIABLE, **change)), SWITCH_OVER)
 
@@ -444,9 +446,9 @@ def test_eviction_of_a_new_pod_by_its_kubelet_fails_only_the_update_that_sees_it
     canary = shard.begin()
     evict(shard, 2)
     with pytest.raises(BlockedError, match="node1 has evicted the new Pod sessions-s0-2") as failure:
-        canary.check(shard.trials())
+        check(canary, shard.observe())
     assert "ephemeral storage" in failure.value.cause
-    shard.begin().check(shard.trials())
+    check(shard.begin(), shard.observe())
 
 
 @pytest.mark.parametrize(("ordinal", "has_run"), [(0, True), (2, False)], ids=["old Pod", "rejected by a full node"])
@@ -475,16 +477,16 @@ def test_write_that_outdates_a_replaced_pod_stops_the_update_and_names_its_manag
     canary = shard.begin()
     canary.record_replaced(shard.states()[2])
     annotate_template(shard, "while the old Pod terminates")
-    canary.check(shard.trials())
+    check(canary, shard.observe())
     shard.create(2, 1)
-    canary.check(shard.trials())
+    check(canary, shard.observe())
 
     annotate_template(shard, "again")
     shard.statefulset["metadata"]["generation"] = 2
-    canary.check(shard.trials())
+    check(canary, shard.observe())
     shard.statefulset["status"]["observedGeneration"] = 2
     with pytest.raises(BlockedError, match="sessions-s0-2 is outdated again") as failure:
-        canary.check(shard.trials())
+        check(canary, shard.observe())
     assert failure.value.cause.startswith("field manager Reloader has changed the Pod template of StatefulSet")
 
 
@@ -492,7 +494,7 @@ def test_time_as_a_replica_proves_nothing_after_a_crash_has_failed_an_update(mon
     shard = rolled_out_to_replicas(template(**VARIABLE))
     failed = shard.begin()
     shard.crash(2, restarted())
-    failed.record_results(shard.trials())
+    failed.record_results(shard.observe())
     shard.crash(2, restarted(ago_s=DAY_S))  # It crashes only as the primary.
     shard.create(1, DAY_S)
     shard.manifests[2]["metadata"]["creationTimestamp"] = shard.manifests[1]["metadata"]["creationTimestamp"]

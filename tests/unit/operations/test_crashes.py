@@ -10,6 +10,7 @@ from tests.unit.operations.templated_pods import (
     VARIABLE,
     Object,
     Shard,
+    check,
     restarted,
     rolled_out_to_replicas,
     template,
@@ -31,7 +32,7 @@ def in_rollout() -> Shard:
 
 
 def verdict(shard: Shard, canary: Canary) -> Hold | Refuse | None:
-    return canary.waits(shard.trials()).new_pods
+    return canary.waits(shard.observe()).crash
 
 
 @pytest.mark.parametrize(
@@ -177,4 +178,4 @@ def test_repair_of_one_pod_watches_only_its_replacement(flaw: Any) -> None:
     shard.create(0, 50)
     shard.crash(0, restarted())
     with pytest.raises(BlockedError, match="sessions-s0-0"):
-        canary.check(shard.trials())
+        check(canary, shard.observe())

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import DNS_CACHE_S, Member
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
-from valkeyctl.operations.steps.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.rollout.replacer import PodReplacer
 
 
 def pod(age_s: float) -> PodState:
@@ -41,6 +41,6 @@ def test_a_switchover_waits_only_if_clients_use_the_name_of_its_target(*, by_nam
     desired = Mock(announces_pod_names=by_name, volumes=None, has_extra_copy=False)
     session = Mock(desired=desired, discovery=shard, members=shard.members)
     replacer = PodReplacer(session, Mock(), Mock(deadline=Deadline(0, 10)), Mock(), shard.begin())
-    replacer.refresh()
+    replacer.maintain()
     servers: Any = Servers()
     assert replacer.waits(servers).dns.keys() == ({Member(0, 1), Member(0, 2)} if by_name else set())

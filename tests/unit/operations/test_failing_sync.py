@@ -16,7 +16,7 @@ from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.operations.plan.model import SpecOverrides
 from valkeyctl.operations.plan.rollout_model import ObservedCluster
 from valkeyctl.operations.steps.rollout.canary import Canary
-from valkeyctl.operations.steps.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.rollout.replacer import PodReplacer
 from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError
 
 REPLICA, EXTRA = Member(0, 1), Member(0, 2)

@@ -35,10 +35,10 @@ from valkeyctl.operations.plan.rollout_model import (
     RolloutOptions,
     default_parallel_shards,
 )
-from valkeyctl.operations.steps.rollout import evict, execute
+from valkeyctl.operations.steps.rollout import evict, replacer, servers
 from valkeyctl.operations.steps.rollout.canary import Canary
-from valkeyctl.operations.steps.rollout.evict import PodReplacer
-from valkeyctl.operations.steps.rollout.execute import Rollout
+from valkeyctl.operations.steps.rollout.replacer import PodReplacer
+from valkeyctl.operations.steps.rollout.servers import ServerRollout
 
 SPEC = spec_of(128, 1)
 TIMEOUT_S = 600.0
@@ -49,7 +49,7 @@ SYNCING = ReplicaLink(up=False, syncing=True, was_up=False)
 CRASH = Crash(SERVER_CONTAINER, "exited with 139", "2026-01-01T00:00:00Z", 300)
 
 
-class LargeCluster(Rollout[ClusterSpec, ClusterView, Action]):
+class LargeCluster(ServerRollout[ClusterSpec, ClusterView, Action]):
     """The real rollout on simulated Pods, with a PodDisruptionBudget that allows one eviction at a time.
 
     `link_of` returns a new Pod's link from the seconds since it was created, or None while its server is down.
@@ -70,12 +70,12 @@ class LargeCluster(Rollout[ClusterSpec, ClusterView, Action]):
         server = formed(spec_of(1, 0)).view().nodes[Member(0, 0)]
         self._servers = {m: replace(server, endpoint=endpoint(m, "10.0.0.1"), link=IN_SYNC) for m in SPEC.members}
         self._members = {f"t-{member}": member for member in SPEC.members}
-        for module in (deadline, reconcile, evict, wait):
+        for module in (deadline, reconcile, evict, replacer, wait):
             monkeypatch.setattr(module, "time", self)
         monkeypatch.setattr(volumes, "read_pod_states", self._read_pods)
         monkeypatch.setattr(evict, "evict", self._evict)
         monkeypatch.setattr(evict, "delete_pod", self._delete)
-        monkeypatch.setattr(execute, "read_avoided_nodes", lambda *_: frozenset())
+        monkeypatch.setattr(servers, "read_avoided_nodes", lambda *_: frozenset())
         self.deadline = deadline.Deadline.after(TIMEOUT_S)
         session = SimpleNamespace(
             discovery=Mock(api=Mock(items=Mock(return_value=[])), namespace="valkey", pods=list, workloads=list),
@@ -95,7 +95,7 @@ class LargeCluster(Rollout[ClusterSpec, ClusterView, Action]):
         )
         canary = Canary(Mock(evicted_pods=list, pods=list), self.deadline)
         self.replacer = PodReplacer(session, SILENT, Mock(deadline=self.deadline), Mock(), canary)
-        self.replacer.refresh()
+        self.replacer.maintain()
         super().__init__(self.replacer, RolloutOptions(parallel_shards))
 
     def monotonic(self) -> float:
@@ -277,8 +277,8 @@ def test_unready_sidecar_is_awaited_before_the_crash_of_an_unready_pod_is_report
         pytest.param(FIRST, {"ready": False}, True, id="unready itself"),
         pytest.param(Member(5, 1), {"ready": False}, False, id="another is unready"),
         pytest.param(Member(5, 1), {"unready_sidecars": ("logger",)}, True, id="sidecar of an outdated Pod"),
-        pytest.param(Member(5, 1), {"untried": True, "evictable": True}, True, id="canary"),
-        pytest.param(Member(5, 1), {"untried": True, "evictable": True, "terminating": True}, False, id="drain"),
+        pytest.param(Member(5, 1), {"unproven": True, "evictable": True}, True, id="canary"),
+        pytest.param(Member(5, 1), {"unproven": True, "evictable": True, "terminating": True}, False, id="drain"),
     ],
 )
 def test_budget_is_bypassed_only_if_waiting_would_not_free_it(
@@ -294,10 +294,10 @@ def test_migration_replaces_only_the_outdated_pod_that_holds_it_up(
 ) -> None:
     blocker = Member(7, 1)
     cluster.overrides[blocker] = {"server_running": False}
-    cluster.replacer.refresh()
+    cluster.replacer.maintain()
     waiting = Steps((), (Wait(blocker, "it responds"),))
     monkeypatch.setattr(cluster, "_plan", lambda *_: Done() if cluster.replaced_at else waiting)
-    cluster.replace_blocking_pods()
+    cluster.run(only_for_migration=True)
     assert list(cluster.replaced_at) == [blocker]
 
 
@@ -307,12 +307,12 @@ def test_migration_that_replacements_do_not_help_times_out(
     monkeypatch.setattr(cluster, "_plan", lambda *_: Steps((), (Wait(FIRST, "it responds"),)))
     monkeypatch.setattr(cluster.replacer, "replace", lambda _step: cluster.sleep(1) or True)
     with pytest.raises(DeadlineExceededError, match="slots remain to migrate; 256 of 256 Pods are outdated"):
-        cluster.replace_blocking_pods()
+        cluster.run(only_for_migration=True)
 
 
 def test_no_primary_moves_to_an_avoided_node(cluster: LargeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.overrides = {member: {"node": f"node{member.ordinal}"} for member in SPEC.members}
-    monkeypatch.setattr(execute, "read_avoided_nodes", lambda *_: frozenset({"node1"}))
+    monkeypatch.setattr(servers, "read_avoided_nodes", lambda *_: frozenset({"node1"}))
     with pytest.raises(DeadlineExceededError, match="until the replica has moved"):
         cluster.run()
     assert set(cluster.primaries.values()) == {0}

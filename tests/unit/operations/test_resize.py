@@ -40,7 +40,7 @@ from valkeyctl.operations.observe.servers import ServerMemory
 from valkeyctl.operations.plan.rollout_model import Replace
 from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.steps.memory import resize as execute
-from valkeyctl.operations.steps.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.rollout.replacer import PodReplacer
 
 REVISIONS = "/apis/apps/v1/namespaces/valkey/controllerrevisions"
 REPLICA, PRIMARY = MEMBERS = Member(0, 1), Member(0, 0)
@@ -451,7 +451,7 @@ def test_pod_is_evicted_only_if_the_rest_of_the_rollout_fits_the_quota(world: Wo
     discovery = world.discovery
     session = Mock(desired=desired, ref=desired.ref, api=discovery.api, discovery=discovery, members=MEMBERS)
     replacer = PodReplacer(session, world, Mock(), Mock(), Mock())
-    replacer.refresh()
+    replacer.maintain()
     status = {"hard": {"limits.memory": "1023Mi"}, "used": {"limits.memory": "512Mi"}}
     world.fake.put("/api/v1/namespaces/valkey/resourcequotas/team", {"spec": {}, "status": status})
     with pytest.raises(BlockedError, match="needs 1024Mi"):

@@ -77,7 +77,7 @@ def test_only_replicas_of_later_shards_are_replaced_while_a_switchover_waits() -
 def test_one_pod_goes_first_also_while_a_switchover_waits() -> None:
     rollout = simulate_rollout(spec_of(4, 1))
     instance, pods = ObservedCluster(rollout.spec, rollout.world.view()), dict(rollout.pods)
-    pods[Member(0, 0)] = replace(pods[Member(0, 0)], untried=True)
+    pods[Member(0, 0)] = replace(pods[Member(0, 0)], unproven=True)
     options = replace(rollout.options, parallel_shards=3)
     assert plan_rollout(instance, pods, options) == SwitchPrimaries({0: 1})
     assert plan_rollout(instance, pods, options, Waits(dns={S01: Hold("DNS caches")})) == Replace((S11,))

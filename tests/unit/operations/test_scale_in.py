@@ -17,7 +17,7 @@ from valkeyctl.dataplane.view import Unreachable
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.primary.sentinel import SentinelStrategy
 from valkeyctl.operations.steps.primary.switchover import GroupLoop
-from valkeyctl.operations.steps.rollout.execute import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.steps.rollout.servers import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.steps.scale_in import replicas as scale_in
 
 SHARDS = 3

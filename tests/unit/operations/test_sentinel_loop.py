@@ -94,6 +94,7 @@ def pods(monkeypatch: pytest.MonkeyPatch) -> SentinelPods:
 def test_last_sentinel_stays_until_dns_caches_have_a_new_one(pods: SentinelPods) -> None:
     pods.roll_out()
     assert [call.args[0] for call in pods.engine.info.mock_calls] == [f"sentinel-{n}: replaced Pod" for n in (2, 1, 0)]
+    assert pods.engine.debug.call_args.args[0].startswith("rollout: replace sentinel-0: the Sentinel is outdated")
     assert pods.removed_at[1] < 1
     assert DNS_CACHE_S / 2 < pods.removed_at[0] < DNS_CACHE_S + 2
     assert "DNS caches to get the new address of Pod sessions-s0-" in pods.engine.progress.call_args.args[0]

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.view import Unreachable, UnreachableReason
 from valkeyctl.kube.pods.state import NODE_LOST, pod_state_of
 from valkeyctl.operations.plan.rollout_model import ObservedCluster, ObservedGroup, ObservedInstance
 from valkeyctl.operations.plan.stranded import may_be_stranded, stranded_members, stranded_sentinels
-from valkeyctl.operations.steps.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.rollout.replacer import PodReplacer
 
 PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
 LOST = {"reason": NODE_LOST}
@@ -80,6 +80,6 @@ def test_pod_whose_node_has_returned_unseen_by_the_watch_is_kept(monkeypatch: py
     session = MagicMock()
     replacer = PodReplacer(session, MagicMock(), MagicMock(), MagicMock(), MagicMock())
     replacer.pods = [pod_of(PRIMARY), replace(pod_of(REPLICA), reason=NODE_LOST)]
-    monkeypatch.setattr(replacer, "reread", lambda: setattr(replacer, "pods", [pod_of(PRIMARY), pod_of(REPLICA)]))
+    monkeypatch.setattr(replacer, "maintain", lambda **_: setattr(replacer, "pods", [pod_of(PRIMARY), pod_of(REPLICA)]))
     replacer.replace_stranded(ObservedGroup(SPEC, without(formed().view(), REPLICA)))
     assert session.api.mock_calls == []

@@ -4,8 +4,8 @@ An agent sets it while its member is no copy to rely on, and stopping it loses n
 
 - The budget refuses to evict an unready Pod while any other of its Pods is unready too, because either may have the
   last copy. It cannot tell shards apart, so two broken replicas would block a drain for good (ADR 20).
-- A Pod with untried containers is Ready, also between two crashes. The budget would let a drain evict the last old Pod,
-  whose successor has the same containers (ADR 17).
+- A canary is Ready, also between two crashes. The budget would let a drain evict the last old Pod, whose successor
+  has the same containers (ADR 17).
 
 A Pod whose agent has failed stays protected.
 """
@@ -25,15 +25,15 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import EVICTABLE_LABEL
 from valkeyctl.kube.pods.discovery import is_ready
-from valkeyctl.kube.pods.proof import find_untried, proven_servers, unproven_copies
+from valkeyctl.kube.pods.proven import find_unproven, proven_servers, unreliable_copies
 from valkeyctl.kube.pods.workloads import name_of
 
 BROKEN_AFTER_S = 15.0
 """Seconds for which a member must be unready to count as broken. A failover or an ordinary start takes less."""
 INTERVAL_S = 2.0
-"""Seconds between checks. Those of a Ready member send no request, unless its containers are on trial."""
-TRIAL_INTERVAL_S = 5.0
-"""Seconds between the reads of the shard during a trial. A large rollout has hundreds of untried Pods."""
+"""Seconds between checks. Those of a Ready member send no request, unless it is a canary."""
+CANARY_INTERVAL_S = 5.0
+"""Seconds between the reads of the shard by a canary. A large rollout has hundreds of them."""
 SOURCE = "eviction"
 _BROKEN = "this Pod is not Ready, and not the last copy"
 _UNPROVEN = "the containers of this Pod are untried, so the old Pods must stay"
@@ -56,15 +56,15 @@ class ShardCopies:
     """The Pods of the local member's shard, by whether their containers make them a copy to rely on.
 
     Attributes:
-        is_on_trial: The local Pod has untried containers, and another Pod has proven ones.
-        is_unproven: The local Pod is among the `unproven_copies`.
+        is_canary: The local Pod has unproven containers, and another Pod has proven ones.
+        is_unreliable: The local Pod is among the `unreliable_copies`.
         proven: The other Pods that run a server in proven containers.
-        reliable: The other Pods that are not among the `unproven_copies`.
-        has_labeled_peer: One of the other `unproven_copies` has left the budget.
+        reliable: The other Pods that are not among the `unreliable_copies`.
+        has_labeled_peer: One of the other `unreliable_copies` has left the budget.
     """
 
-    is_on_trial: bool = False
-    is_unproven: bool = False
+    is_canary: bool = False
+    is_unreliable: bool = False
     proven: Sequence[Object] = ()
     reliable: Sequence[Object] = ()
     has_labeled_peer: bool = False
@@ -72,15 +72,15 @@ class ShardCopies:
     @classmethod
     def of(cls, name: str, workload: Object, pods: Sequence[Object], now: datetime) -> ShardCopies:
         """Evaluate the record of the StatefulSet for its Pod `name`. Pure."""
-        untried = find_untried([workload], pods)
-        unproven = {name_of(pod) for pod in unproven_copies(workload, pods, untried, now)}
+        unproven = find_unproven([workload], pods)
+        unreliable = {name_of(pod) for pod in unreliable_copies(workload, pods, unproven, now)}
         others = [pod for pod in pods if name_of(pod) != name]
         return cls(
-            is_on_trial=name in untried.pods and any(name_of(pod) not in untried.pods for pod in others),
-            is_unproven=name in unproven,
-            proven=proven_servers(others, untried),
-            reliable=[pod for pod in others if name_of(pod) not in unproven],
-            has_labeled_peer=any(name_of(pod) in unproven and _has_label(pod) for pod in others),
+            is_canary=name in unproven.pods and any(name_of(pod) not in unproven.pods for pod in others),
+            is_unreliable=name in unreliable,
+            proven=proven_servers(others, unproven),
+            reliable=[pod for pod in others if name_of(pod) not in unreliable],
+            has_labeled_peer=any(name_of(pod) in unreliable and _has_label(pod) for pod in others),
         )
 
 
@@ -90,7 +90,7 @@ def must_spare_old_pods(copies: ShardCopies, state: ServerState) -> bool:
     A drain may then evict the local Pod at any time, so it must not have the last copy. One labeled Pod is enough, and
     a replica is preferred: a drain would otherwise evict several primaries of a cluster at once.
     """
-    if not copies.is_unproven:
+    if not copies.is_unreliable:
         return False
     if not may_have_data_in_memory(state) or (state.is_replica and state.link_up):
         return True
@@ -102,7 +102,7 @@ def _has_label(pod: Object) -> bool:
 
 
 class EvictionLabeler:
-    """The loop that sets `EVICTABLE_LABEL` on the agent's Pod while its member is broken or unproven."""
+    """The loop that sets `EVICTABLE_LABEL` on the agent's Pod while its member is broken or unreliable."""
 
     def __init__(self, local: LocalMember, readiness: Readiness) -> None:
         self._local = local
@@ -153,10 +153,10 @@ class EvictionLabeler:
         return now - self._ready_at >= BROKEN_AFTER_S
 
     def _read_copies(self, *, is_needed: bool) -> ShardCopies:
-        """Return the shard's copies. Read them again if `is_needed`, or while a trial lasts. Raises KubeError."""
+        """Return the shard's copies. Read them again if `is_needed`, or as a canary. Raises KubeError."""
         now = time.monotonic()
         known = self._copies
-        if known and not is_needed and not (known.is_on_trial and now - self._read_at >= TRIAL_INTERVAL_S):
+        if known and not is_needed and not (known.is_canary and now - self._read_at >= CANARY_INTERVAL_S):
             return known
         environment = self._local.environment
         api = self._local.api()

@@ -40,7 +40,7 @@ def containers_digest(pod: Object) -> str:
     """Return a hash of the containers of a Pod or a template in either format, with their configuration and volumes.
 
     It is the same for all members. It omits the server's size, and the data volume, which the controller fills in.
-    Workloads store the result in their `Proof`, so it must stay the same in later releases.
+    Workloads store the result in their `ProvenRecord`, so it must stay the same in later releases.
     """
     spec = cast("Object", _canonical(pod.get("spec") or {}, (MEMORY_LIMIT_VARIABLE,)))
     contents = {

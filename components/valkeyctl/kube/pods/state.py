@@ -162,7 +162,7 @@ class PodState:
         workload: The name of the member's workload, or "" if that does not exist. `workload_storage` is its storage.
         volume_change: Set only by `VolumeTracker`, which knows the spec.
         evictable: Its agent has taken the Pod out of the PodDisruptionBudget.
-        untried: The Pod's containers are not proven. Set only by `Trials`.
+        unproven: The Pod's containers are not proven. Set only by `observe_canaries`.
         unannounced_memory_limit: The template's limit in bytes, if the Pod was resized to it and its agent lacks it.
     """
 
@@ -206,7 +206,7 @@ class PodState:
     workload_storage: Storage | None = field(default=None, compare=False)
     volume_change: VolumeChange | None = None
     evictable: bool = False
-    untried: bool = False
+    unproven: bool = False
     unannounced_memory_limit: int | None = None
 
     @property

@@ -9,7 +9,7 @@ Pods that get their first volume go in ascending order, with more switchovers (A
 freshly observed state, so a rollout can be interrupted at any point.
 
 `OutdatedShard` has the order within a shard, for `plan_rollout` and for the preview. `waits` has the rules for what
-holds a step up. Sentinels have their own planner in `sentinels`.
+holds a step up, and `canary` those for the new Pods. `sentinels` has the order for Sentinels.
 """
 
 from collections import Counter
@@ -39,7 +39,7 @@ from valkeyctl.operations.plan.rollout_model import (
     is_on_avoided_node,
     is_replaceable,
 )
-from valkeyctl.operations.plan.waits import Waits, await_dns, old_members, wait_before
+from valkeyctl.operations.plan.waits import NO_WAITS, Waits, await_dns, old_members, wait_before
 
 
 @dataclass(frozen=True)
@@ -75,22 +75,25 @@ class OutdatedShard:
 
     @property
     def _kept(self) -> Member | None:
-        """The only old member beside the untried ones of an unfinished rollout. If it was demoted, it switches back."""
+        """The only old member beside the canaries of an unfinished rollout. If it was demoted, it switches back."""
         old = self.old.intersection(self.members)
         is_kept = len(old) == 1 and len(self.members) > 1 and not self.lacking_volumes
         return min(old) if is_kept else None
 
 
-_NO_WAITS = Waits()
+RUNS_NO_SERVER = "the Pods are outdated, and run no server"
+_UNHEALTHY = "every unhealthy member is outdated, so waiting may not repair it"
 
 
 def plan_rollout(
-    instance: ObservedInstance, pods: Pods, options: RolloutOptions, waits: Waits = _NO_WAITS
+    instance: ObservedInstance, pods: Pods, options: RolloutOptions, waits: Waits = NO_WAITS
 ) -> RolloutStep:
     """Return the next rollout step, or Finished if no Pod is outdated. Deterministic.
 
     The step is safe only in the given state. Observe again after executing it.
     """
+    if waits.failure:
+        return waits.failure
     step = _due_step(instance, pods, options)
     if await_dns(step, waits):
         step = _replace_meanwhile(instance, pods, options) or step
@@ -101,7 +104,7 @@ def _due_step(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -
     """Return the next step in the order of the rollout, regardless of the waits."""
     stopped = tuple(member for member in outdated_and_stopped(pods) if not _awaits_failover(instance, pods[member]))
     if stopped:
-        return Replace(stopped, not_running=True)
+        return Replace(stopped, RUNS_NO_SERVER, not_running=True)
     outdated = [member for member, pod in pods.items() if pod.needs_replacement]
     if not outdated:
         return Finished()
@@ -113,9 +116,9 @@ def _due_step(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -
     if unhealthy := pending.members.union(missing, stopping):
         if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, batch_size):
             if refusal or any(pod.volume_change for pod in pods.values()):
-                return Replace(replaceable)
+                return Replace(replaceable, _UNHEALTHY)
             queue = in_rollout_order(instance, pods, options)
-            return Replace(_with_rest_of_batch(instance, replaceable, queue, batch_size))
+            return Replace(_with_rest_of_batch(instance, replaceable, queue, batch_size), _UNHEALTHY)
         reason = f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
         return Await(pending.description or reason)
     batch = _next_batch(instance, pods, in_rollout_order(instance, pods, options), batch_size)
@@ -132,7 +135,8 @@ def _replace_meanwhile(instance: ObservedInstance, pods: Pods, options: RolloutO
         return None
     queue = in_rollout_order(instance, pods, options)
     later = [entry for entry in queue if _next_replicas([entry])]
-    return Replace(_next_replicas(_next_batch(instance, pods, later, _batch_size(pods, options)))) if later else None
+    replicas = _next_replicas(_next_batch(instance, pods, later, _batch_size(pods, options)))
+    return Replace(replicas, "these replicas are outdated, and the current batch waits for DNS") if later else None
 
 
 def _batch_size(pods: Pods, options: RolloutOptions) -> int:
@@ -201,12 +205,12 @@ def _next_step(
     if instance.spec.replicas == 0 and not first.takes_no_writes and first.primary in (None, members[0]):
         return _replace_only_member(instance, first.servers[members[0]], pods[members[0]])
     if replicas := _next_replicas(batch):
-        return Replace(replicas)
+        return Replace(replicas, "these replicas are outdated, and the instance is healthy")
     candidates = (_switchover_target(instance, entry) for entry in batch)
     good = [member for member in candidates if member is not None and copy_flaw(instance, pods, member) is None]
     excluded = [one for one in good if is_on_avoided_node(one, instance.shards[one.shard].primary, pods, avoided)]
     if primaries := {member.shard: member.ordinal for member in good if member not in excluded}:
-        return SwitchPrimaries(primaries)
+        return SwitchPrimaries(primaries, "the primaries are the next Pods to replace")
     if excluded:
         # This is no refusal, because a drain is about to move that replica.
         cause = describe_avoided(excluded[0], pods[excluded[0]].node)
@@ -337,9 +341,11 @@ def _replace_only_member(instance: ObservedInstance, server: ObservedServer, pod
     """Plan the replacement of a shard's only member. The shard is unavailable while it restarts."""
     member = server.member
     if instance.spec.persistent and pod.volume_change is None:
-        return Await(f"{member} is still writing its AOF") if server.rewriting_aof else Replace((member,))
+        if server.rewriting_aof:
+            return Await(f"{member} is still writing its AOF")
+        return Replace((member,), "the only member is outdated, and its volume keeps the data")
     if instance.accepts_data_loss and not pod.volume_terminating:
-        return Replace((member,), loses_data=True)
+        return Replace((member,), "the only member is outdated, and `allowDataLoss` is set", loses_data=True)
     alternative = "" if pod.volume_terminating else f". To start empty instead, set {instance.spec.consent_line}"
     return Refuse(
         f"cannot replace the Pod of {member} without losing data",

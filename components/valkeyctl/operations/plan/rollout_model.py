@@ -11,6 +11,7 @@ from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.copies import Copy, Flaw, flaw_of
 from valkeyctl.dataplane.deadline import Deadline, Milestone
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.placement.avoidance import is_avoided
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
@@ -43,8 +44,13 @@ class Replace:
     """
 
     members: tuple[Member, ...]
+    reason: str = field(default="", compare=False)
     not_running: bool = False
     loses_data: bool = False
+
+    def describe(self) -> str:
+        """Return the step and its reason."""
+        return f"replace {', '.join(map(str, self.members))}: {self.reason}"
 
 
 @dataclass(frozen=True)
@@ -52,6 +58,16 @@ class SwitchPrimaries:
     """A step that switches primaries over before their replacement. `primaries` maps shard to the new ordinal."""
 
     primaries: Mapping[int, int]
+    reason: str = field(default="", compare=False)
+
+    @property
+    def targets(self) -> list[Member]:
+        """The new primaries."""
+        return [Member(shard, ordinal) for shard, ordinal in self.primaries.items()]
+
+    def describe(self) -> str:
+        """Return the step and its reason."""
+        return f"switch over to {', '.join(map(str, self.targets))}: {self.reason}"
 
 
 @dataclass(frozen=True)
@@ -64,17 +80,38 @@ class Await:
 
 
 @dataclass(frozen=True)
+class NewContainers:
+    """The containers with this `containers_digest`, which no workload has recorded as proven."""
+
+    digest: str
+
+
+@dataclass(frozen=True)
+class NewCode:
+    """Another agent or other scripts."""
+
+
+@dataclass(frozen=True)
+class NewVolumes:
+    """Volumes of another StorageClass or size."""
+
+
+Subject = NewContainers | NewCode | NewVolumes
+"""What a canary must prove."""
+
+
+@dataclass(frozen=True)
 class Hold(Await):
     """A wait before a step that the servers are ready for. The progress line shows its `reason`.
 
     Attributes:
         progress: The arguments of `Deadline.record`, if the time that has passed counts as progress.
-        subject: What a new Pod must prove, if this is the countdown of a trial.
+        subject: What a canary must prove, if this is its countdown.
     """
 
     interval_s: float = SLOW_POLL_S
     progress: tuple[Hashable, Milestone, int] | None = None
-    subject: str = ""
+    subject: Subject | None = None
 
     def extend(self, deadline: Deadline) -> None:
         """Extend the deadline of the update that waits, if the wait has advanced."""
@@ -90,8 +127,13 @@ class Refuse:
     cause: str
     remedy: str
 
+    def as_error(self, where: str = "") -> BlockedError:
+        """Return the error that ends the update."""
+        return BlockedError(self.what, where=where, cause=self.cause, remedy=self.remedy)
+
 
 RolloutStep = Finished | Replace | SwitchPrimaries | Await | Refuse
+"""A decision of the planner. An action's `reason` goes to the debug log, and does not distinguish it from another."""
 
 
 @dataclass(frozen=True)

@@ -5,12 +5,23 @@ could fail it over without that Sentinel. The next replacement therefore waits u
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import Sentinel, majority
-from valkeyctl.operations.plan.rollout import outdated_and_stopped
-from valkeyctl.operations.plan.rollout_model import Await, Finished, Pods, Replace, awaits_lower_pod, is_replaceable
+from valkeyctl.dataplane.wait import POLL_S
+from valkeyctl.operations.plan.rollout import RUNS_NO_SERVER, outdated_and_stopped
+from valkeyctl.operations.plan.rollout_model import (
+    Await,
+    Finished,
+    Hold,
+    Pods,
+    Refuse,
+    Replace,
+    awaits_lower_pod,
+    is_replaceable,
+)
+from valkeyctl.operations.plan.waits import NO_WAITS, Waits, await_new_pods
 
 
 @dataclass(frozen=True)
@@ -38,31 +49,61 @@ Monitored = Mapping[str, PrimaryStatus]
 """The primaries that one Sentinel monitors, by name."""
 
 
-SentinelStep = Finished | Replace | Await
+@dataclass(frozen=True)
+class ObservedSentinels:
+    """One observation of a Sentinel set.
 
-
-def plan_sentinel_rollout(
-    desired: tuple[Sentinel, ...],
-    pods: Pods,
-    reports: Mapping[Member, Monitored],
-    stale_password: Collection[Member] = (),
-    ignored_names: Collection[str] = (),
-) -> SentinelStep:
-    """Return the next rollout step, or Finished if all Sentinels are reachable and up to date. Pure.
-
-    Args:
-        desired: The desired Sentinels.
-        pods: The Pods of the desired Sentinels.
+    Attributes:
+        pods: The Pods of the `desired` Sentinels.
         reports: The primaries that each reachable Sentinel monitors.
         stale_password: The Sentinels that reject the Secret's current password, and need a restart to read it.
         ignored_names: The names whose problems no longer delay the rollout.
     """
+
+    desired: tuple[Sentinel, ...]
+    pods: Pods
+    reports: Mapping[Member, Monitored]
+    stale_password: Collection[Member] = ()
+    ignored_names: Collection[str] = ()
+
+
+SentinelStep = Finished | Replace | Await | Refuse
+
+
+def plan_sentinel_rollout(sentinels: ObservedSentinels, waits: Waits = NO_WAITS) -> SentinelStep:
+    """Return the next rollout step, or Finished if all Sentinels are reachable and up to date."""
+    step = _due_step(sentinels)
+    step = waits.controller or waits.failure or waits.sidecar or _wait_before(step, sentinels.pods, waits) or step
+    return replace(step, interval_s=POLL_S) if isinstance(step, Hold) else step  # A query of Sentinels is cheap.
+
+
+def _wait_before(step: SentinelStep, pods: Pods, waits: Waits) -> Hold | Refuse | None:
+    """Return the first wait that applies to `step`. No later stage checks the new Pods, so the end waits for them."""
+    if isinstance(step, Finished):
+        return await_new_pods(step, pods, waits)
+    if not isinstance(step, Replace):
+        return None
+    new_pods = None if step.not_running else await_new_pods(step, pods, waits)
+    return new_pods or _await_dns(step, pods, waits) or waits.password
+
+
+def _await_dns(step: Replace, pods: Pods, waits: Waits) -> Hold | None:
+    """Return the wait for the oldest Sentinel that stays. Until DNS caches have it, clients need those in `step`."""
+    staying = [pod for pod in pods.values() if pod.started_at and pod.member not in step.members]
+    if not staying or not any(pods[member].ready for member in step.members):
+        return None
+    return waits.dns.get(min(staying, key=lambda pod: pod.started_at).member)
+
+
+def _due_step(sentinels: ObservedSentinels) -> SentinelStep:
+    """Return the next step in the order of the rollout, regardless of the waits."""
+    pods = sentinels.pods
     if stopped := outdated_and_stopped(pods):
-        return Replace(stopped, not_running=True)
-    if stale := [m for m, pod in pods.items() if m in stale_password and pod.exists and not pod.terminating]:
+        return Replace(stopped, RUNS_NO_SERVER, not_running=True)
+    if stale := [m for m, pod in pods.items() if m in sentinels.stale_password and pod.exists and not pod.terminating]:
         # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
-        return Replace((max(stale),))
-    unreachable = [member for member in desired if member not in reports]
+        return Replace((max(stale),), "the Sentinel reads a changed password only at startup")
+    unreachable = [member for member in sentinels.desired if member not in sentinels.reports]
     due = (member for member, pod in pods.items() if is_replaceable(pod, pods) and not awaits_lower_pod(pod, pods))
     outdated = sorted(due, reverse=True)
     if not outdated:
@@ -72,7 +113,8 @@ def plan_sentinel_rollout(
         return Await("waiting for a Pod to stop") if any(pod.volume_change for pod in pods.values()) else Finished()
     # Replace an unreachable Sentinel first: only a new Pod fixes it.
     candidate = next((member for member in outdated if member in unreachable), outdated[0])
-    return _await_quorum_without(candidate, desired, reports, ignored_names) or Replace((candidate,))
+    step = Replace((candidate,), "the Sentinel is outdated, and the others are healthy")
+    return _await_quorum_without(candidate, sentinels) or step
 
 
 def unhealthy_names(reports: Mapping[Member, Monitored]) -> Mapping[str, str]:
@@ -100,19 +142,15 @@ def _await_response(unreachable: Iterable[Member]) -> Await:
     return Await(f"waiting for {', '.join(map(str, unreachable))} to respond")
 
 
-def _await_quorum_without(
-    candidate: Member,
-    desired: tuple[Sentinel, ...],
-    reports: Mapping[Member, Monitored],
-    ignored_names: Collection[str],
-) -> Await | None:
+def _await_quorum_without(candidate: Member, sentinels: ObservedSentinels) -> Await | None:
     """Return what to wait for before the Sentinel `candidate` may stop, or None if it may stop now."""
-    others = [member for member in desired if member != candidate]
+    reports = sentinels.reports
+    others = [member for member in sentinels.desired if member != candidate]
     if unreachable := [member for member in others if member not in reports]:
         return _await_response(unreachable)
-    if len(others) < majority(len(desired)):
+    if len(others) < majority(len(sentinels.desired)):
         return None  # With one or two Sentinels, no failover is possible during a replacement, so waiting is pointless.
-    for name in sorted({name for member in others for name in reports[member]} - set(ignored_names)):
+    for name in sorted({name for member in others for name in reports[member]} - set(sentinels.ignored_names)):
         monitoring = {member: reports[member][name] for member in others if name in reports[member]}
         for member, status in monitoring.items():
             if status.problem:

@@ -24,22 +24,33 @@ class Waits:
     """The waits that have not passed yet, whether or not they apply to the next step. The default has none.
 
     Attributes:
-        new_pods: The wait for a new Pod whose sidecar is not ready or that has restarted, or the refusal after a crash.
+        failure: The failure of a new Pod, which ends the rollout whatever its next step.
+        sidecar: The wait for a sidecar of an up-to-date Pod to become ready.
+        crash: The refusal for a new Pod that has crashed during the update, or the wait after an earlier crash.
         code: The wait for one Pod to stay Ready with another agent or other scripts.
-        silent: The wait for a Pod with untried containers that is not Ready, or has stopped responding.
-        trials: By member, the wait for the containers or the volume that the member gets or has just got.
+        silent: The wait for a canary that is not Ready, or has stopped responding.
+        countdowns: By member, the wait for the containers or the volume that the member gets or has just got.
         cannot_follow: The members whose old server may be unable to replicate a new one, as far as the Pods show.
         failover: The wait until a failover could promote the extra copies.
         dns: By member, the wait until clients can find its Pod by name.
+        controller: For Sentinels, the wait until their StatefulSet shows which Pods are outdated.
+        password: For Sentinels, the wait until the servers accept the password that a new one would use.
     """
 
-    new_pods: Hold | Refuse | None = None
+    failure: Refuse | None = None
+    sidecar: Hold | None = None
+    crash: Hold | Refuse | None = None
     code: Hold | None = None
     silent: Hold | None = None
-    trials: Mapping[Member, Hold] = field(default_factory=dict[Member, Hold])
+    countdowns: Mapping[Member, Hold] = field(default_factory=dict[Member, Hold])
     cannot_follow: frozenset[Member] = frozenset()
     failover: Hold | None = None
     dns: Mapping[Member, Hold] = field(default_factory=dict[Member, Hold])
+    controller: Hold | None = None
+    password: Hold | None = None
+
+
+NO_WAITS = Waits()
 
 
 def wait_before(step: RolloutStep, instance: ObservedInstance, pods: Pods, waits: Waits) -> Await | Refuse | None:
@@ -50,7 +61,7 @@ def wait_before(step: RolloutStep, instance: ObservedInstance, pods: Pods, waits
     return (
         _await_extra_copies(step, instance, pods)
         or await_new_pods(step, pods, waits)
-        or next(_trials_before(step, instance, pods, waits), None)
+        or next(_countdowns_before(step, instance, pods, waits), None)
         or waits.failover
         or await_dns(step, waits)
     )
@@ -59,31 +70,32 @@ def wait_before(step: RolloutStep, instance: ObservedInstance, pods: Pods, waits
 def await_new_pods(step: RolloutStep, pods: Pods, waits: Waits) -> Hold | Refuse | None:
     """Return the wait for the health of the new Pods, which also applies to Sentinels.
 
-    The replacement of a Pod that is not Ready may be just what a new Pod needs to become Ready.
+    A sidecar goes before a crash: no Pod stops meanwhile, and the sidecar's own error may be the cause. The replacement
+    of a Pod that is not Ready may be just what a new Pod needs to become Ready.
     """
+    if hold := waits.sidecar or waits.crash:
+        return hold
     if isinstance(step, Replace):
         disrupts_ready_pod = any(pods[member].ready for member in step.members)
     else:
         disrupts_ready_pod = any(pod.ready for pod in pods.values() if pod.outdated)
-    if waits.new_pods or not disrupts_ready_pod:
-        return waits.new_pods
-    return waits.code or waits.silent
+    return (waits.code or waits.silent) if disrupts_ready_pod else None
 
 
 def await_dns(step: RolloutStep, waits: Waits) -> Hold | None:
     """Return the wait until clients can follow the switchovers of `step`."""
-    targets = _targets(step) if isinstance(step, SwitchPrimaries) else ()
+    targets = step.targets if isinstance(step, SwitchPrimaries) else ()
     return next((waits.dns[target] for target in targets if target in waits.dns), None)
 
 
 def old_members(instance: ObservedInstance, pods: Pods, shard: int) -> frozenset[Member]:
-    """Return the shard's members of which the rollout keeps one until a new Pod has passed its trial.
+    """Return the shard's members of which the rollout keeps one until a canary has passed.
 
-    Those are the running Pods that it has yet to replace, except the untried ones from an unfinished rollout. But a
+    Those are the running Pods that it has yet to replace, except the unproven ones from an unfinished rollout. But a
     server that does not respond or has another minor version than those may lack the data.
     """
     running = [pod for pod in _pods_of(instance, pods, shard) if pod.needs_replacement and _has_server(pod)]
-    proven = frozenset(pod.member for pod in running if not pod.untried)
+    proven = frozenset(pod.member for pod in running if not pod.unproven)
     if proven and proven <= instance.shards[shard].servers.keys() and _has_one_minor_version(instance, shard):
         return proven
     return frozenset(pod.member for pod in running)
@@ -100,37 +112,33 @@ def _await_extra_copies(step: RolloutStep, instance: ObservedInstance, pods: Pod
     return None
 
 
-def _trials_before(step: RolloutStep, instance: ObservedInstance, pods: Pods, waits: Waits) -> Iterator[Hold]:
-    """Yield a wait for each shard whose data would depend on untried containers alone after the step.
+def _countdowns_before(step: RolloutStep, instance: ObservedInstance, pods: Pods, waits: Waits) -> Iterator[Hold]:
+    """Yield a wait for each shard whose data would depend on unproven containers alone after the step.
 
     The copy that a rollout keeps is normally the former primary, so that a new Pod also serves clients meanwhile. If
     that server might be unable to follow the new primary, the switchover waits instead.
     """
     if isinstance(step, Replace):
         for member in step.members:
-            if member in waits.trials and (trial := _trial_before_replacement(member, instance, pods, waits)):
-                yield trial
+            if member in waits.countdowns and (hold := _countdown_of_last_copy(member, instance, pods, waits)):
+                yield hold
     elif isinstance(step, SwitchPrimaries):
-        for target in _targets(step):
+        for target in step.targets:
             shard = instance.shards[target.shard]
             can_follow = shard.primary not in waits.cannot_follow and _has_one_minor_version(instance, shard.index)
-            if target in waits.trials and not pods[target].needs_replacement and not can_follow:
-                yield waits.trials[target]
+            if target in waits.countdowns and not pods[target].needs_replacement and not can_follow:
+                yield waits.countdowns[target]
 
 
-def _trial_before_replacement(member: Member, instance: ObservedInstance, pods: Pods, waits: Waits) -> Hold | None:
+def _countdown_of_last_copy(member: Member, instance: ObservedInstance, pods: Pods, waits: Waits) -> Hold | None:
     """Return a wait if `member` is the last old copy of its shard. No new Pod can run beside an only member."""
     others = [pod for pod in _pods_of(instance, pods, member.shard) if pod.member != member]
     if not others or old_members(instance, pods, member.shard) != frozenset({member}):
         return None
     new_members = [pod.member for pod in others if not pod.needs_replacement and _has_server(pod)]
-    if any(other not in waits.trials for other in new_members):
+    if any(other not in waits.countdowns for other in new_members):
         return None
-    return waits.trials[new_members[0] if new_members else member]
-
-
-def _targets(step: SwitchPrimaries) -> list[Member]:
-    return [Member(shard, ordinal) for shard, ordinal in step.primaries.items()]
+    return waits.countdowns[new_members[0] if new_members else member]
 
 
 def _pods_of(instance: ObservedInstance, pods: Pods, shard: int) -> list[PodState]:

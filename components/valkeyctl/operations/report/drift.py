@@ -26,12 +26,12 @@ from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.stray_endpoints import find_stray_slices
 from valkeyctl.operations.inputs.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.inputs.session import dialer_of, kube_client, read_published_state, reading_once
+from valkeyctl.operations.observe.canaries import observe_canaries
 from valkeyctl.operations.observe.instance import observe_pods
 from valkeyctl.operations.observe.overrides import in_force
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT
 from valkeyctl.operations.observe.release import release_after_update
 from valkeyctl.operations.observe.temporary_replicas import read_temporary_replicas
-from valkeyctl.operations.observe.trials import Trials
 from valkeyctl.operations.plan.rollout_model import rollout_pods
 from valkeyctl.operations.report.waits import describe_waits
 from valkeyctl.operations.steps.auth.secret_distribution import describe_drift
@@ -173,10 +173,10 @@ def _compare_running(topology: Topology, status: InstanceStatus | None, query: D
     discovery = MemberDiscovery(api, desired.namespace, desired.instance, desired.port)
     temporary_replicas = read_temporary_replicas(api, desired.ref, desired.replicas, status)
     pods = observe_pods(desired, discovery, query.pending, temporary_replicas=temporary_replicas, formed=query.formed)
-    trials = Trials(discovery, list(pods.after_resize.values()), query.pending)
-    observation = topology.compare(status, query, replace(pods, after_resize=rollout_pods(trials.pods)))
+    canaries = observe_canaries(discovery, list(pods.after_resize.values()), query.pending)
+    observation = topology.compare(status, query, replace(pods, after_resize=rollout_pods(canaries.pods)))
     if observation.plan.replaced:
-        waits = describe_waits(desired, observation.plan, trials)
+        waits = describe_waits(desired, observation.plan, canaries)
         observation = replace(observation, rollout=(*observation.rollout, *waits))
     elif query.pending.has_unknown_template(discovery):
         observation = replace(observation, up_to_date=False, rollout=(*observation.rollout, UNKNOWN_ROLLOUT))

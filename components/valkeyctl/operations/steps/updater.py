@@ -34,7 +34,7 @@ from valkeyctl.operations.steps.pods.watch import PodWatch
 from valkeyctl.operations.steps.pods.zones import set_server_zones
 from valkeyctl.operations.steps.progress import Health, ProgressReporter, PulumiOperation
 from valkeyctl.operations.steps.rollout.canary import Canary
-from valkeyctl.operations.steps.rollout.evict import PodReplacer
+from valkeyctl.operations.steps.rollout.replacer import PodReplacer
 
 
 @dataclass(frozen=True)

@@ -49,10 +49,10 @@ from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.inputs.consent import Loss
 from valkeyctl.operations.inputs.props import ClusterInputs, Props, endpoint_outputs
 from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
+from valkeyctl.operations.observe.canaries import observe_canaries
 from valkeyctl.operations.observe.instance import ObservedPods
 from valkeyctl.operations.observe.limits import read_limits, settings_by_shard
 from valkeyctl.operations.observe.pending import PendingWrites
-from valkeyctl.operations.observe.trials import Trials
 from valkeyctl.operations.plan.model import PendingMigration, SpecOverrides, UpdatePlan
 from valkeyctl.operations.plan.rollout import migration_waits_for_rollout
 from valkeyctl.operations.plan.rollout_model import (
@@ -69,7 +69,7 @@ from valkeyctl.operations.steps.pods.repair import drained_workloads, scale_down
 from valkeyctl.operations.steps.pods.watch import check_overloaded
 from valkeyctl.operations.steps.primary.placement import with_placed_primaries
 from valkeyctl.operations.steps.progress import Health
-from valkeyctl.operations.steps.rollout.execute import ClusterPlanner, ClusterRollout
+from valkeyctl.operations.steps.rollout.servers import ClusterPlanner, ClusterRollout
 from valkeyctl.operations.steps.updater import (
     DriftObservation,
     DriftQuery,
@@ -262,8 +262,8 @@ def _pending_migration(
         return PendingMigration.NONE
     if not any(pod.needs_replacement for pod in pods.values()):
         return PendingMigration.READY
-    has_untried_template = _may_fill_untried_pods(session, pods, pending)
-    if has_untried_template or migration_waits_for_rollout(session.spec, view, pods, desired.version):
+    has_unproven_template = _may_fill_unproven_pods(session, pods, pending)
+    if has_unproven_template or migration_waits_for_rollout(session.spec, view, pods, desired.version):
         return PendingMigration.NEEDS_NEW_PODS
     if desired.maxmemory_raised and not _keeps_memory_limit(session):
         with suppress(BlockedError):  # The slots fit into no Pod, which the preview and `prepare` report.
@@ -272,7 +272,7 @@ def _pending_migration(
     return PendingMigration.READY
 
 
-def _may_fill_untried_pods(session: ClusterSession, pods: Pods, pending: PendingWrites) -> bool:
+def _may_fill_unproven_pods(session: ClusterSession, pods: Pods, pending: PendingWrites) -> bool:
     """Return whether slots could migrate to Pods whose code or containers the rollout has yet to prove. Read-only.
 
     Every Pod of an added shard has the new template, which could restart them all. A scale-in fills only old shards.
@@ -282,7 +282,9 @@ def _may_fill_untried_pods(session: ClusterSession, pods: Pods, pending: Pending
         return False
     states = list(pods.values())
     changes_code = any(pod.uid and pod.code != desired.code_version for pod in states)
-    return changes_code or (desired.min_ready_s > 0 and Trials(session.discovery, states, pending).is_due)
+    return changes_code or (
+        desired.min_ready_s > 0 and observe_canaries(session.discovery, states, pending).needs_canary
+    )
 
 
 def _keeps_memory_limit(session: ClusterSession) -> bool:
@@ -375,7 +377,7 @@ class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
         self._pods.begin()
         self.run_loop(self._spec, plan, until_outdated=True)
         if self._pods.outdated:
-            self._rollout.replace_blocking_pods()
+            self._rollout.run(only_for_migration=True)
 
     def reconcile(self) -> None:
         """Form or repair the cluster, and place its primaries.
@@ -450,7 +452,7 @@ class ClusterUpdater(Updater[ClusterInputs, ClusterSpec]):
         is_new = not self.session.spec.formed
         for _ in range(_PLACEMENT_ATTEMPTS):
             if self._desired.cluster.spread_primaries or self._desired.protects_majority or is_new:
-                self._pods.refresh()
+                self._pods.maintain()
             spec = with_placed_primaries(self.session, view, self._pods.pods, self, is_new=is_new)
             if isinstance(plan(spec, view), Done):
                 break

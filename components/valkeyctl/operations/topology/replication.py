@@ -75,8 +75,8 @@ from valkeyctl.operations.steps.primary.switchover import (
     spec_with_fresh_primary,
 )
 from valkeyctl.operations.steps.progress import Health
-from valkeyctl.operations.steps.rollout.evict import PodReplacer
-from valkeyctl.operations.steps.rollout.execute import GroupRollout
+from valkeyctl.operations.steps.rollout.replacer import PodReplacer
+from valkeyctl.operations.steps.rollout.servers import GroupRollout
 from valkeyctl.operations.steps.teardown import (
     clear_endpoints,
     leave_previous_sentinels,

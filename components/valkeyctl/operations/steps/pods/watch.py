@@ -36,6 +36,7 @@ from valkeyctl.kube.pods.state import (
     PodState,
     read_pod_states,
 )
+from valkeyctl.operations.plan.rollout_model import Hold
 from valkeyctl.operations.steps.progress import UpdateFailedError
 
 #: Seconds for which a Pod may report each reason, while its server does not respond, before the update fails.
@@ -138,6 +139,11 @@ class SidecarWatch:
             return ""
         return f"waiting for container {unready[0].unready_sidecars[0]} of Pod {unready[0].pod} to become ready"
 
+    def hold(self, pods: Sequence[PodState], responding: Collection[Member]) -> Hold | None:
+        """Return `pending` for the Pods whose server responds, as a wait of a rollout."""
+        reason = self.pending([pod for pod in pods if pod.member in responding])
+        return Hold(reason, POLL_S) if reason else None
+
 
 def wait_for_sidecars(pods: PodWatch, members: Collection[Member], deadline: Deadline, operation: Operation) -> None:
     """Wait until the sidecars of all up-to-date Pods are ready. Read-only.
@@ -155,11 +161,6 @@ def wait_for_sidecars(pods: PodWatch, members: Collection[Member], deadline: Dea
         f"timed out {reason}",
         remedy="Check the container's log and readiness probe with `kubectl describe pod`, then run `pulumi up` again.",
     )
-
-
-def has_failing_sidecar(pods: Sequence[PodState]) -> bool:
-    """Return whether a sidecar keeps an outdated Pod unready. That uses up the budget which its replacement needs."""
-    return any(pod.outdated and pod.unready_sidecars and not pod.terminating for pod in pods)
 
 
 #: Seconds for which a member must be unreachable before its Pod is checked, and the interval between checks.

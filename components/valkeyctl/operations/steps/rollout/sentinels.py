@@ -7,17 +7,18 @@ the new password. Otherwise it would consider them down and fail over a healthy 
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
+from functools import partial
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.connection.client import Client
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
-from valkeyctl.dataplane.errors import AuthFailedError, BlockedError, DeadlineExceededError, ValkeyctlError
+from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
-from valkeyctl.dataplane.wait import POLL_S, Poll
+from valkeyctl.dataplane.wait import POLL_S
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
 from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes, with_pod_problems
@@ -29,33 +30,32 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import SentinelInputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client, reading_once
+from valkeyctl.operations.observe.canaries import observe_canaries
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites, PlannedTemplates
 from valkeyctl.operations.observe.sentinels import query_monitored
-from valkeyctl.operations.observe.trials import Trials
 from valkeyctl.operations.observe.watched import WatchedSentinels
-from valkeyctl.operations.plan.rollout_model import Await, Finished, Refuse, Replace, awaits_lower_pod, rollout_pods
+from valkeyctl.operations.plan.budgets import may_bypass_for_sentinel
+from valkeyctl.operations.plan.rollout_model import Await, Hold, Replace, RolloutStep, awaits_lower_pod, rollout_pods
 from valkeyctl.operations.plan.rollout_preview import describe_image_drift
 from valkeyctl.operations.plan.sentinels import (
     Monitored,
+    ObservedSentinels,
     SentinelStep,
     plan_sentinel_rollout,
     unhealthy_names,
 )
-from valkeyctl.operations.plan.stranded import (
-    describe_stranded,
-    may_be_stranded,
-    stranded_sentinels,
-)
-from valkeyctl.operations.plan.waits import await_new_pods
+from valkeyctl.operations.plan.stranded import describe_stranded, may_be_stranded, stranded_sentinels
+from valkeyctl.operations.plan.waits import Waits
 from valkeyctl.operations.steps.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.steps.manual_changes import disown_template_defaults
 from valkeyctl.operations.steps.pods.code import CodeStore
 from valkeyctl.operations.steps.pods.dns import DnsExpiry
 from valkeyctl.operations.steps.pods.repair import restore_selector_labels
-from valkeyctl.operations.steps.pods.watch import PodStartDeadline, SidecarWatch, has_failing_sidecar
+from valkeyctl.operations.steps.pods.watch import PodStartDeadline, SidecarWatch
 from valkeyctl.operations.steps.progress import TIMEOUT_REMEDY, PulumiOperation
 from valkeyctl.operations.steps.rollout.canary import Canary
-from valkeyctl.operations.steps.rollout.evict import Evictor, StrandedPodRemover, describe_replacement, is_refused_by
+from valkeyctl.operations.steps.rollout.evict import Evictor, describe_replacement
+from valkeyctl.operations.steps.rollout.loop import Rollout
 from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 
 
@@ -136,14 +136,12 @@ class SentinelSet:
 
     ref: SentinelInputs
     discovery: SentinelDiscovery
-    replicas: int
-    timeout_s: float
     volumes: VolumeReplacer
 
     @property
     def desired(self) -> tuple[Sentinel, ...]:
         """Return the desired Sentinels, ordered by ordinal."""
-        return tuple(sentinel(ordinal) for ordinal in range(self.replicas))
+        return tuple(sentinel(ordinal) for ordinal in range(self.ref.replicas))
 
     def connect(self) -> closing[SentinelAuthCheck]:
         """Return connections to the Sentinels. Raises SecretMissingError or another KubeError."""
@@ -161,8 +159,7 @@ def sentinel_set_of(inputs: SentinelInputs) -> SentinelSet:
 
 
 def _sentinel_set(inputs: SentinelInputs, discovery: SentinelDiscovery, operation: Operation) -> SentinelSet:
-    volumes = VolumeReplacer(discovery, inputs.volumes, operation)
-    return SentinelSet(inputs, discovery, inputs.replicas, inputs.timeout_s, volumes)
+    return SentinelSet(inputs, discovery, VolumeReplacer(discovery, inputs.volumes, operation))
 
 
 @reading_once()
@@ -221,105 +218,78 @@ def _roll_out(sentinels: SentinelSet, engine: Engine) -> None:
     discovery = sentinels.discovery
     # After an unfinished pause, Pulumi does not write a StatefulSet whose inputs equal those in its state.
     if (workload := discovery.workload()) is not None and not replicas_of(workload):
-        scale(discovery.api, discovery.namespace, workload, sentinels.replicas)
-        engine.info(f"scaled StatefulSet {discovery.set_name} from 0 back to {sentinels.replicas} Pods")
+        scale(discovery.api, discovery.namespace, workload, sentinels.ref.replicas)
+        engine.info(f"scaled StatefulSet {discovery.set_name} from 0 back to {sentinels.ref.replicas} Pods")
     disown_template_defaults(discovery.api, discovery.namespace, discovery.workloads())
     for step in restore_selector_labels(discovery.api, sentinels.pods()):
         engine.info(step.message)
-    evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name, engine)
     with sentinels.connect() as connections:
-        deadline = Deadline.after(sentinels.timeout_s)
-        canary = Canary(discovery, deadline)
-        _SentinelRollout(sentinels, connections, evictor, engine, deadline, canary).run()
-    canary.record_completed(sentinels.desired)
+        rollout = _SentinelRollout(sentinels, connections, engine)
+        rollout.roll_out()
+    rollout.canary.record_completed(sentinels.desired)
     CodeStore(discovery.api, discovery.namespace, discovery.set_name, [sentinels.ref.owner]).delete_unused(engine)
 
 
-@dataclass
-class _SentinelRollout:
+class _SentinelRollout(Rollout[Replace]):
     """One rolling update of a Sentinel set."""
 
-    sentinels: SentinelSet
-    connections: SentinelAuthCheck
-    evictor: Evictor
-    engine: Engine
-    deadline: Deadline
-    canary: Canary
-    _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
-    _sidecars: SidecarWatch = field(default_factory=SidecarWatch)
-    _unhealthy_since: dict[str, float] = field(default_factory=dict[str, float])
-    _ignored_names: frozenset[str] = frozenset()
+    def __init__(self, sentinels: SentinelSet, connections: SentinelAuthCheck, engine: Engine) -> None:
+        super().__init__(engine, engine, pause_s=POLL_S)
+        self._sentinels = sentinels
+        self._connections = connections
+        self._discovery = sentinels.discovery
+        self._deadline = Deadline.after(sentinels.ref.timeout_s)
+        self.canary = Canary(self._discovery, self._deadline)
+        self._evictor = Evictor(self._discovery.api, self._discovery.namespace, self._discovery.set_name, engine)
+        self._dns = DnsExpiry(self._deadline)
+        self._start_deadline = PodStartDeadline()
+        self._sidecars = SidecarWatch()
+        self._pods: Sequence[PodState] = ()
+        self._unhealthy_since: dict[str, float] = {}
+        self._ignored_names: frozenset[str] = frozenset()
 
-    def run(self) -> None:
-        dns = DnsExpiry(self.deadline)
-        stranded = StrandedPodRemover(self.sentinels.discovery.api, self.engine)
-        is_due = True
-        # `_report_wait` enforces the deadline, because its error names the reason.
-        for _ in Poll("the Sentinel rollout", float("inf"), POLL_S):
-            self.engine.check_interrupted()
-            pods, is_listed = self._read_pods(is_removal_due=is_due)
-            is_due = False
-            self.sentinels.volumes.repair(pods)
-            reports, stale_password = self.connections.query()
-            for removal in stranded.remove(stranded_sentinels(pods, reports)):
-                self.engine.info(removal.message)
-            self._record_starts(pods, reports)
-            self._update_ignored_names(reports)
-            step = plan_sentinel_rollout(
-                self.sentinels.desired, rollout_pods(pods), reports, stale_password, self._ignored_names
-            )
-            workload = self.sentinels.discovery.workload()
-            if workload is None or not is_observed(workload):
-                self._report_wait("waiting for the StatefulSet controller to observe the update", pods)
-            elif reason := self._pending_new_pods(step, pods, reports):
-                self._report_wait(reason, pods)
-            elif isinstance(step, Finished):
-                return
-            elif isinstance(step, Await):
-                self._report_wait(step.reason, pods)
-            elif reason := dns.pending(_needed_by_clients(step, pods), self.sentinels.discovery.api.now()):
-                self._report_wait(reason, pods)
-            elif rejecting := self.connections.servers_rejecting_password():
-                self._report_wait(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password", pods)
-            else:
-                is_due = True
-                if is_listed:
-                    self._replace(step, pods)
+    def _next_step(self, *, listed: bool) -> SentinelStep:
+        if listed or any(map(may_be_stranded, self._sentinels.pods())):
+            self._discovery.expire()
+        self._pods = pods = self._sentinels.pods()
+        self._sentinels.volumes.repair(pods)
+        reports, stale_password = self._connections.query()
+        for removal in self._evictor.force_delete(stranded_sentinels(pods, reports)):
+            self.engine.info(removal.message)
+        self._record_starts(pods, reports)
+        self._update_ignored_names(reports)
+        waits = self._observe_waits(pods, reports)
 
-    def _read_pods(self, *, is_removal_due: bool) -> tuple[list[PodState], bool]:
-        """Return the Pods, and whether they were listed. The watched view is enough to wait, but not to remove one."""
-        if not is_removal_due:
-            watched = self.sentinels.pods()
-            if not any(map(may_be_stranded, watched)):
-                return watched, False
-        self.sentinels.discovery.expire()
-        return self.sentinels.pods(), True
+        desired = self._sentinels.desired
+        observed = ObservedSentinels(desired, rollout_pods(pods), reports, stale_password, self._ignored_names)
+        step = plan_sentinel_rollout(observed, waits)
+        # Only a replacement depends on the servers, so only now are they queried.
+        if isinstance(step, Replace) and (rejecting := self._connections.servers_rejecting_password()):
+            password = Hold(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password")
+            step = plan_sentinel_rollout(observed, replace(waits, password=password))
+        if isinstance(step, Hold):
+            self.canary.record_hold(step)
+        return step
 
-    def _pending_new_pods(self, step: SentinelStep, pods: Sequence[PodState], responding: Collection[Member]) -> str:
-        """Return what to wait for in the new Pods before `step`, or "". Raises BlockedError if one has failed."""
+    def _observe_waits(self, pods: Sequence[PodState], responding: Collection[Member]) -> Waits:
+        """Return the planner's input about the Pods. Raises BlockedError if a sidecar is stuck."""
+        workload = self._discovery.workload()
+        if workload is None or not is_observed(workload):
+            return Waits(controller=Hold("waiting for the StatefulSet controller to observe the update"))
         self.canary.begin(pods)
-        trials = Trials(self.sentinels.discovery, pods)
-        self.canary.check(trials)
+        observed = observe_canaries(self._discovery, pods)
+        if failure := self.canary.failure(observed):
+            return Waits(failure=failure)
         self.canary.record_responses(pods, responding)
-        self.canary.record_results(trials)
-        if reason := self._sidecars.pending([pod for pod in pods if pod.member in responding]):
-            return reason
-        stops_sentinel = isinstance(step, Replace) and not step.not_running
-        if not stops_sentinel and not isinstance(step, Finished):
-            return ""
-        hold = await_new_pods(step, rollout_pods(pods), self.canary.waits(trials))
-        if isinstance(hold, Refuse):
-            raise BlockedError(hold.what, cause=hold.cause, remedy=hold.remedy)
-        if hold is None:
-            return ""
-        self.canary.record_hold(hold)
-        return hold.reason
+        self.canary.record_results(observed)
+        sidecar = self._sidecars.hold(pods, responding)
+        return replace(self.canary.waits(observed), sidecar=sidecar, dns=self._dns.holds(pods, observed.now))
 
     def _record_starts(self, pods: Sequence[PodState], reports: Mapping[Member, Monitored]) -> None:
         """Count each responding Sentinel as progress. Raises BlockedError if another one's Pod cannot start."""
         for pod in pods:
             if pod.member in reports and not pod.terminating:
-                self.deadline.record(pod.member, Milestone.RESPONDING)
+                self._deadline.record(pod.member, Milestone.RESPONDING)
         self._start_deadline.reset(reports)
         self._start_deadline.check([pod for pod in pods if pod.member not in reports])
 
@@ -336,39 +306,30 @@ class _SentinelRollout:
             )
         self._ignored_names = frozenset(expired)
 
-    def _replace(self, step: Replace, pods: list[PodState]) -> None:
-        by_member = {pod.member: pod for pod in pods}
-
-        def may_bypass(reason: str) -> bool:
-            # The planner has already checked the quorum that this budget protects.
-            return is_refused_by(reason, self.sentinels.discovery.set_name) and has_failing_sidecar(pods)
-
+    def _execute(self, step: Replace) -> None:
+        by_member = rollout_pods(self._pods)
+        may_bypass = partial(may_bypass_for_sentinel, set_name=self._discovery.set_name, pods=self._pods)
         for member in step.members:
             pod = by_member[member]
-            self.sentinels.volumes.before_removal(pod, pods)
-            if not self.evictor.remove(pod, step, deadline=self.deadline.at, may_bypass=may_bypass):
+            self._sentinels.volumes.before_removal(pod, self._pods)
+            if not self._evictor.remove(pod, step, deadline=self._deadline.at, may_bypass=may_bypass):
                 return  # Retry only after observing the other Sentinels again, because one may fail in the meantime.
             self.engine.info(describe_replacement(pod, step))
             self.canary.record_replaced(pod)
-            self.sentinels.volumes.after_removal(pod, may_hold_data=False)
+            self._sentinels.volumes.after_removal(pod, may_hold_data=False)
         self._start_deadline.reset(step.members)
-        self.deadline.record_replaced(step.members)
+        self._deadline.record_replaced(step.members)
 
-    def _report_wait(self, reason: str, pods: list[PodState]) -> None:
-        line = with_pod_problems(reason, describe_pod_problems(pods))
-        if self.deadline.has_passed:
+    def _check_progress(self, step: RolloutStep) -> None:
+        """Show a wait with the Pods' problems, or raise it as the cause of the timeout."""
+        if not isinstance(step, Await):
+            return
+        line = with_pod_problems(step.reason, describe_pod_problems(self._pods))
+        if self._deadline.has_passed:
             raise DeadlineExceededError(
-                f"the Sentinel rollout {self.deadline.timeout_message}",
-                where=self.sentinels.discovery.set_name,
+                f"the Sentinel rollout {self._deadline.timeout_message}",
+                where=self._discovery.set_name,
                 cause=line,
-                remedy=f"{as_remedy(suggest_fixes(pods))} {TIMEOUT_REMEDY}".lstrip(),
+                remedy=f"{as_remedy(suggest_fixes(self._pods))} {TIMEOUT_REMEDY}".lstrip(),
             )
         self.engine.progress(line)
-
-
-def _needed_by_clients(step: Replace, pods: Sequence[PodState]) -> list[PodState]:
-    """Return the oldest Sentinel that stays. Until DNS caches have its address, clients need those in `step`."""
-    if not any(pod.ready for pod in pods if pod.member in step.members):
-        return []
-    others = (pod for pod in pods if pod.started_at and pod.member not in step.members)
-    return sorted(others, key=lambda pod: pod.started_at)[:1]

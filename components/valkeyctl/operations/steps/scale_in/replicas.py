@@ -46,7 +46,7 @@ from valkeyctl.operations.steps.primary.mode import current_strategy
 from valkeyctl.operations.steps.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.steps.primary.switchover import GroupLoop, SwitchoverStrategy
 from valkeyctl.operations.steps.progress import PulumiOperation
-from valkeyctl.operations.steps.rollout.execute import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.steps.rollout.servers import EXTRA_SWITCHOVER_S
 
 SCALE_IN_TIMEOUT_S = 60.0
 """Seconds allowed for a remaining member to synchronize and become primary. On timeout, no replica is removed."""

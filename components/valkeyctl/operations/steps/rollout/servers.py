@@ -1,4 +1,4 @@
-"""Execution of a rollout: evicts Pods, waits for their replacements and switches primaries over.
+"""The rollout of an instance's servers, for both a cluster and a replication group.
 
 `plan.rollout` chooses the steps. An `Updater` starts a rollout only if a Pod is outdated, and lends it the reconcile
 loop, because each new Pod must join and synchronize before the next one may stop. Both run under the Lease of
@@ -6,7 +6,7 @@ loop, because each new Pod must join and synchronize before the next one may sto
 """
 
 import time
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -14,7 +14,6 @@ from typing import Protocol
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.cluster.steps import Action
-from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.reconcile.loop import SETTLE_S
 from valkeyctl.dataplane.reconcile.plan import BaseStep, Done, Plan, Steps
@@ -23,7 +22,6 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
 from valkeyctl.dataplane.view import ClusterView
-from valkeyctl.dataplane.wait import POLL_S, Poll
 from valkeyctl.kube.avoided_nodes import read_avoided_nodes
 from valkeyctl.operations.inputs.session import ClusterSession
 from valkeyctl.operations.plan.rollout import plan_rollout
@@ -34,7 +32,6 @@ from valkeyctl.operations.plan.rollout_model import (
     ObservedCluster,
     ObservedGroup,
     ObservedInstance,
-    Refuse,
     Replace,
     RolloutOptions,
     RolloutStep,
@@ -44,61 +41,60 @@ from valkeyctl.operations.plan.rollout_model import (
     serving_primary,
 )
 from valkeyctl.operations.steps.primary.switchover import GroupLoop
-from valkeyctl.operations.steps.rollout.evict import EVICTION_RETRY_S, PodReplacer
+from valkeyctl.operations.steps.rollout.evict import EVICTION_RETRY_S
+from valkeyctl.operations.steps.rollout.loop import Rollout
+from valkeyctl.operations.steps.rollout.replacer import PodReplacer
 
 MAX_STEP_AGE_S = 0.5
 """Seconds after which a replacement is planned again, because its Pod may have the only copy by then."""
 
 
-class Rollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseStep](ABC):
+class ServerRollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseStep](Rollout[Replace | SwitchPrimaries]):
     """The rolling update of an instance. Subclasses connect it to a topology's reconcile loop and switchover."""
 
+    _view: ViewT
+
     def __init__(self, replacer: PodReplacer, options: RolloutOptions) -> None:
+        super().__init__(replacer.operation, replacer.reporter.engine, where=replacer.ref.instance)
         self._replacer = replacer
         self._options = options
         self._extra = replacer.session.desired.extra_members
+        self._only_for_migration = False
 
-    def run(self) -> ViewT:
-        """Replace Pods until none is outdated, and return the final observed state. Idempotent and resumable.
+    def run(self, *, only_for_migration: bool = False) -> ViewT:
+        """Replace Pods until none is outdated, and return the final observed state. Raises like `roll_out`.
 
-        A primary moves only if its Pod must be replaced. Call `PodReplacer.begin` first. Raises BlockedError,
-        DeadlineExceededError, KubeError, or the errors of the operation.
+        A primary moves only if its Pod must be replaced. With `only_for_migration`, the rollout ends as soon as no
+        outdated Pod holds up the reconcile loop. Call `PodReplacer.begin` first.
         """
-        replacer = self._replacer
-        step: RolloutStep | None = None
-        poll = Poll("the rollout", float("inf"), POLL_S)
-        for _ in poll:
-            replacer.operation.check_interrupted()
-            view = self._reconcile(self._plan_until_replaceable)
-            if not replacer.outdated:
-                return view
-            if isinstance(step, Await):  # The watched view is enough to keep waiting, but not to act.
-                replacer.refresh()
-                step = self._next_step(self._current_spec(), view)
-            if not isinstance(step, Await):
-                replacer.reread()
-                step = self._next_step(self._current_spec(), view)
-            if isinstance(step, Finished) and isinstance(self._plan(self._current_spec(), view), Done):
-                return view
-            self._execute(step, view)
-            if replacer.outdated and replacer.reporter.deadline.has_passed:
-                break
-            if isinstance(step, Await):
-                poll.interval_s = step.interval_s
-            else:
-                poll.interval_s = POLL_S if isinstance(step, Finished) else 0.0
-        raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
+        self._only_for_migration = only_for_migration
+        self.roll_out()
+        return self._view
 
-    def replace_blocking_pods(self) -> None:
-        """Reconcile to the end, and replace only the outdated Pods that hold that up. Raises like `run`."""
-        replacer = self._replacer
-        for _ in Poll("the slot migration", replacer.reporter.deadline, POLL_S):
-            view = self._reconcile(self._plan_until_replaceable)
-            if not replacer.outdated or isinstance(self._plan(self._current_spec(), view), Done):
-                return
-            replacer.reread()
-            self._execute(self._next_step(self._current_spec(), view), view)
-        raise replacer.timeout_error("slots remain to migrate")
+    def _reconcile_until_due(self) -> bool:
+        self._view = self._reconcile(self._plan_until_replaceable)
+        return bool(self._replacer.outdated) and not (self._only_for_migration and self._is_reconciled())
+
+    def _next_step(self, *, listed: bool) -> RolloutStep:
+        self._replacer.maintain(listed=listed)
+        step = self._plan_step(self._current_spec(), self._view)
+        if isinstance(step, Finished) and not self._is_reconciled():
+            return Await("waiting for the last new Pods to be in sync")
+        return step
+
+    def _execute(self, step: Replace | SwitchPrimaries) -> None:
+        if isinstance(step, SwitchPrimaries):
+            self._switch_over(step.primaries, self._view)
+        elif not self._replacer.replace(step):
+            self._reconcile(self._retry_eviction)
+
+    def _check_progress(self, step: RolloutStep) -> None:
+        if self._replacer.outdated and self._replacer.reporter.deadline.has_passed:
+            cause = step.reason if isinstance(step, Await) else ""
+            raise self._replacer.timeout_error("slots remain to migrate" if self._only_for_migration else cause)
+
+    def _is_reconciled(self) -> bool:
+        return isinstance(self._plan(self._current_spec(), self._view), Done)
 
     def _plan_until_replaceable(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
         """Return the reconcile plan, or Done to end the reconcile loop as soon as an outdated Pod can be replaced."""
@@ -106,9 +102,9 @@ class Rollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseStep](ABC
         planned = self._plan(spec, view)
         if isinstance(planned, Done) or not self._replacer.outdated:
             return planned
-        return Done() if isinstance(self._next_step(spec, view), Replace) else planned
+        return Done() if isinstance(self._plan_step(spec, view), Replace) else planned
 
-    def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
+    def _plan_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
         """Return the planner's step. If that is a `Hold`, show it as progress."""
         replacer = self._replacer
         instance = self._observed(spec, view)
@@ -131,26 +127,14 @@ class Rollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseStep](ABC
         """Return what to wait for before a failover could promote the extra copies, once they are in sync, or ""."""
         return ""
 
-    def _execute(self, step: RolloutStep, view: ViewT) -> None:
-        match step:
-            case Replace():
-                if not self._replacer.replace(step):
-                    self._reconcile(self._retry_eviction)
-            case SwitchPrimaries():
-                self._switch_over(step.primaries, view)
-            case Refuse():
-                raise BlockedError(step.what, where=self._replacer.ref.instance, cause=step.cause, remedy=step.remedy)
-            case Await() | Finished():
-                pass
-
     def _retry_eviction(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
         """Retry a refused eviction for as long as the planner still calls for a replacement.
 
         Returns Done when a Pod is removed or when another step takes priority. Replanning on every attempt matters:
         another member may have failed or restarted empty, which leaves this Pod with the only copy.
         """
-        self._replacer.reread(if_older_than_s=EVICTION_RETRY_S)
-        step = self._next_step(spec, view)
+        self._replacer.maintain(listed=True, if_older_than_s=EVICTION_RETRY_S)
+        step = self._plan_step(spec, view)
         if not isinstance(step, Replace) or self._replacer.replace(step):
             return Done()
         return Steps((), (Wait(step.members[0], "the PodDisruptionBudget allows its eviction"),))
@@ -176,7 +160,7 @@ class Rollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseStep](ABC
         """Switch each shard in `primaries` over to the member with the given ordinal."""
 
 
-class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
+class GroupRollout(ServerRollout[ReplicationSpec, ReplicationView, GroupAction]):
     """The rolling update of a replication group.
 
     `desired_primary` is the ordinal of the preferred switchover target. The caller sets it before `run`.
@@ -190,7 +174,7 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
     def _pending_failover(self) -> str:
         return self._loop.mode.pending_discovery(self._extra[0]) if self._extra else ""
 
-    def _execute(self, step: RolloutStep, view: ReplicationView) -> None:
+    def _execute(self, step: Replace | SwitchPrimaries) -> None:
         # A Pod takes its EndpointSlices with it, and the rollout would end at the switchover anyway.
         if isinstance(step, Replace) and not step.not_running:
             planned_at = time.monotonic()
@@ -198,7 +182,7 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
             if time.monotonic() - planned_at > MAX_STEP_AGE_S:
                 self._reconcile(self._retry_eviction)
                 return
-        super()._execute(step, view)
+        super()._execute(step)
 
     def _current_spec(self) -> ReplicationSpec:
         return self._loop.mode.with_primary(self._loop.group.spec)
@@ -234,7 +218,7 @@ EXTRA_SWITCHOVER_S = 6.0
 """Additional seconds for each further shard. Switchovers run sequentially, and the servers may have to retry one."""
 
 
-class ClusterRollout(Rollout[ClusterSpec, ClusterView, Action]):
+class ClusterRollout(ServerRollout[ClusterSpec, ClusterView, Action]):
     """The rolling update of a cluster. While `keeps_slots` is set, its reconcile loop migrates no slot."""
 
     def __init__(
