@@ -43,7 +43,9 @@ class Rollout:
     moved: list[Member] = field(default_factory=list[Member])
 
     def next(self) -> RolloutStep:
-        return plan_rollout(ObservedCluster(self.spec, self.world.view()), self.pods, self.options)
+        step = plan_rollout(ObservedCluster(self.spec, self.world.view()), self.pods, self.options)
+        assert getattr(step, "reason", True), f"{step} has no reason"
+        return step
 
     def set_spec(self, spec: ClusterSpec, version: str) -> None:
         """Change the shards and the version at once. New members start with the new version."""

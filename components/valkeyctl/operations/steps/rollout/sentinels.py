@@ -249,9 +249,11 @@ class _SentinelRollout(Rollout[Replace]):
         self._ignored_names: frozenset[str] = frozenset()
 
     def _next_step(self, *, listed: bool) -> SentinelStep:
-        if listed or any(map(may_be_stranded, self._sentinels.pods())):
+        pods = () if listed else self._sentinels.pods()
+        if listed or any(map(may_be_stranded, pods)):
             self._discovery.expire()
-        self._pods = pods = self._sentinels.pods()
+            pods = self._sentinels.pods()
+        self._pods = pods
         self._sentinels.volumes.repair(pods)
         reports, stale_password = self._connections.query()
         for removal in self._evictor.force_delete(stranded_sentinels(pods, reports)):
