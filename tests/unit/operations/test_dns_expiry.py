@@ -27,6 +27,13 @@ def test_only_a_new_pod_is_awaited_and_the_wait_counts_as_progress() -> None:
     assert not expiry.deadline.has_passed
 
 
+@pytest.mark.parametrize(("remaining_s", "interval_s"), [(20, 1), (0.4, 0.4), (0.01, 0.1)])
+def test_rollout_plans_again_when_the_wait_ends(remaining_s: float, interval_s: float) -> None:
+    new = pod(0)
+    now = datetime.fromisoformat(new.started_at) + timedelta(seconds=DNS_CACHE_S - remaining_s)
+    assert DnsExpiry(Deadline(0, 10)).holds([new], now)[new.member].interval_s == pytest.approx(interval_s)
+
+
 def test_the_wait_is_bounded_if_the_clock_of_the_node_is_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
     expiry = DnsExpiry(Deadline(0, 10))
     assert expiry.pending([pod(-3600)], datetime.now(tz=UTC))

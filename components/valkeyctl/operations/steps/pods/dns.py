@@ -8,7 +8,7 @@ from datetime import datetime
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.model import DNS_CACHE_S, Member
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.wait import POLL_S, Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.kube.api.objects import age_s
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState, read_pod_states
@@ -31,9 +31,11 @@ class DnsExpiry:
                 continue
             # The local clock bounds the wait, in case the Kubernetes node's is ahead.
             known_s = checked_at - self._first_checked_at.setdefault(pod.uid, checked_at)
-            if max(known_s, age_s(pod.started_at, now)) < DNS_CACHE_S:
+            remaining_s = DNS_CACHE_S - max(known_s, age_s(pod.started_at, now))
+            if remaining_s > 0:
                 reason = f"waiting up to {DNS_CACHE_S} s for DNS caches to get the new address of Pod {pod.pod}"
-                holds[pod.member] = Hold(reason, progress=(pod.member, Milestone.DNS_AWAITED, int(known_s)))
+                interval_s = min(max(remaining_s, FAST_POLL_S), SLOW_POLL_S)
+                holds[pod.member] = Hold(reason, interval_s, (pod.member, Milestone.DNS_AWAITED, int(known_s)))
         return holds
 
     def pending(self, pods: Iterable[PodState], now: datetime) -> str:
