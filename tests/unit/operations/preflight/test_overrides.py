@@ -1,18 +1,23 @@
 """Which changes of the spec conflict with an override."""
 
+from contextlib import nullcontext
 from unittest.mock import Mock
 
 import pytest
 
 from tests.support.overrides import override, put_overrides, setting
+from tests.unit.kube.pod_builders import pod, store, with_memory_limit
 from tests.unit.operations.changes import change
 from tests.unit.providers.instance import props
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import ensure_desired_state
-from valkeyctl.kube.records.overrides import OverrideKind
+from valkeyctl.kube.records.overrides import OverrideKind, read_overrides
 from valkeyctl.operations.check.overrides import find_conflict, refuse_conflicts, warn_of_overrides
 from valkeyctl.operations.inputs.change import parse_preflight
+from valkeyctl.operations.inputs.props import parse_inputs
+from valkeyctl.operations.steps.overrides import keep_late_settings
 from valkeyctl.providers.preflight import PreflightProvider
 
 SPEC = {"settings": {"maxmemory": "100"}, "version": "9.1.5", "shards": 3, "size": {"limits": {"memory": "256Mi"}}}
@@ -78,3 +83,24 @@ def test_expired_maxmemory_counts_while_no_server_shows_that_it_has_ended(fake, 
     put_overrides(fake, setting("maxmemory", 150, 100, expired=True))
     with pytest.raises(ChangeRefusedError, match="an expired override stays"):
         refuse_conflicts(change(inputs, inputs | {"settings": {"maxmemory": "120"}}))
+
+
+@pytest.mark.parametrize(
+    ("overridden", "changes", "conflict"),
+    [
+        (RAISED, {}, ""),
+        (RAISED, {"memory_limit": 512 << 20}, ""),
+        (RAISED, {"memory_limit": 128 << 20}, "lowers the memory limit"),
+        (LOWERED, {"shards": 3}, "removes shards"),
+        (setting("hz", 20), {"memory_limit": 128 << 20, "shards": 3}, ""),
+        (setting("maxmemory", 150, 100, expired=True), {"memory_limit": 128 << 20}, ""),
+    ],
+)
+def test_update_stops_under_the_lease_if_a_late_setting_makes_it_unsafe(fake, api, overridden, changes, conflict):
+    store(fake, *(with_memory_limit(pod(shard), spec=256 << 20, actual="256Mi") for shard in range(4)))
+    put_overrides(fake, overridden)
+    spec = {"shards": 4, "replicas": 0, "memory_limit": 256 << 20, "settings": {"live": {"maxmemory": "100"}}}
+    desired = parse_inputs(props(fake, **spec | changes))
+    with pytest.raises(ChangeRefusedError, match=conflict) if conflict else nullcontext():
+        keep_late_settings(desired, MemberDiscovery(api, "valkey", "sessions"), Mock())
+    assert read_overrides(api, "valkey", "sessions").entries == (overridden,)
