@@ -71,6 +71,8 @@ GROWTH = (
     Comparison("commands", "preview", "Preview of 30 instances", "3 instances"),
     Comparison("commands", "preview with the policy pack", "The same with the policy pack", "3 instances"),
 )
+#: The commands of the benchmark `on_call` that the page shows.
+ON_CALL = ("history", "hold", "config set", "switchover", "replace", "backup restore-keys")
 #: The description of each row of the benchmark `latency`.
 DISTANT = {
     "create": "Deploy",
@@ -124,6 +126,7 @@ def tables(results: dict[str, Result]) -> dict[str, str]:
         "operations": _ratios(OPERATIONS, results),
         "growth": _ratios(GROWTH, results),
         "lifecycle": _lifecycle(results["lifecycle"]),
+        "on-call": _on_call(results["on_call"]),
         "distant": _distant(results["latency"]),
         "agent": _agent_costs(results),
         "memory": _headroom(results["headroom"]),
@@ -159,6 +162,15 @@ def _lifecycle(result: Result) -> str:
         gain = f"{1 / row.ratio:.2f}×" if row and row.ratio else ""
         lines.append((step.capitalize(), now, _median(before, "s"), gain, f"{target:g}×"))
     return _table(("Step", "This release", "Baseline", "Gain", "Target"), lines)
+
+
+def _on_call(result: Result) -> str:
+    def cell(row: Row) -> str:
+        work = f" ({_median(row.baseline, row.unit)})" if statistics.median(row.baseline) else ""
+        return _median(row.ours, row.unit) + work
+
+    lines = [(f"`{name}`", cell(result.rows[f"{name}: 1x"]), cell(result.rows[f"{name}: 10x"])) for name in ON_CALL]
+    return _table(("Command", "Usual", "Large"), lines)
 
 
 def _distant(result: Result) -> str:
