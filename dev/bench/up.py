@@ -1,8 +1,11 @@
 """Time from an empty stack to a Ready cluster.
 
 Each run times `pulumi up --skip-preview` of a new stack in a new namespace, and a second `up` that changes nothing.
-The baseline then starts the same Pods with `kubectl apply` and runs `valkey-cli --cluster create`. The container images
-must already be present on the local cluster.
+The cluster must be Ready when the first exits, and the second includes its refresh.
+
+The baseline starts the same Pods with `kubectl apply` in an existing namespace, runs `kubectl wait` and
+`valkey-cli --cluster create`, and ends when the cluster is healthy. The container images must already be present on the
+local cluster.
 """
 
 import sys
