@@ -106,10 +106,10 @@ class Result:
     rows: dict[str, Row]
 
 
-def load(benchmark: str) -> Result:
-    """Read `results/<benchmark>.json` and evaluate it against the benchmark's current targets."""
+def load(benchmark: str, folder: str = "") -> Result:
+    """Read `results/<folder>/<benchmark>.json` and evaluate it against the benchmark's current targets."""
     module = import_module(f"dev.bench.{benchmark}")
-    saved = json.loads((RESULTS / f"{benchmark}.json").read_text())
+    saved = json.loads((RESULTS / folder / f"{benchmark}.json").read_text())
     samples = TypeAdapter(list[module.Sample]).validate_python(saved["samples"])
     rows: list[Row] = module.rows(samples)
     return Result(samples, {row.name: row for row in rows})
@@ -129,7 +129,7 @@ def tables(results: dict[str, Result]) -> dict[str, str]:
         "on-call": _on_call(results["on_call"]),
         "distant": _distant(results["latency"]),
         "agent": _agent_costs(results),
-        "memory": _headroom(results["headroom"]),
+        "memory": _headroom({"9.1": results["headroom"], "9.2": load("headroom", folder="9.2")}),
         "largest": _simulation(results["large_cluster"]),
         "targets": _missed_targets(results),
     }
@@ -184,19 +184,20 @@ def _distant(result: Result) -> str:
     return _table(("Operation", "At 150 ms", "Without the delay", "Round trips"), lines)
 
 
-def _headroom(result: Result) -> str:
-    """Return a line for each memory limit that was measured."""
-    by_limit: dict[int, list[headroom.Sample]] = {}
-    for sample in result.samples:
-        by_limit.setdefault(headroom.CASES[sample.case].limit_mib, []).append(sample)
+def _headroom(by_version: Mapping[str, Result]) -> str:
+    """Return a line for each version of Valkey and each memory limit that was measured."""
+    by_limit: dict[tuple[str, int], list[headroom.Sample]] = {}
+    for version, result in by_version.items():
+        for sample in result.samples:
+            by_limit.setdefault((version, headroom.CASES[sample.case].limit_mib), []).append(sample)
     lines: list[Sequence[str]] = []
-    for limit_mib, samples in sorted(by_limit.items()):
+    for (version, limit_mib), samples in sorted(by_limit.items()):
         ordinary = [sample for sample in samples if sample.event != headroom.Event.OVERLOAD]
         gap = _value(max(sample.gap_s for sample in ordinary), "s") if ordinary else "Not measured"
         rates = [sample.rate for sample in samples if sample.pausing or sample.ending]
         first = _value(min(rates), "writes/s") if rates else f"Not up to {max(one.rate for one in samples):,} writes/s"
-        lines.append((f"{limit_mib}Mi", str(len(ordinary)), gap, first))
-    return _table(("Memory limit", "Events", "Longest write gap", "The guard acts at"), lines)
+        lines.append((version, f"{limit_mib}Mi", str(len(ordinary)), gap, first))
+    return _table(("Valkey", "Memory limit", "Events", "Longest write gap", "The guard acts at"), lines)
 
 
 def _missed_targets(results: dict[str, Result]) -> str:
