@@ -75,6 +75,7 @@ _MEANINGS: Mapping[str, str] = {
         "Time limit of a manual failover, during which writes are paused, in milliseconds"
     ),
     "cluster-node-timeout": "Time after which an unreachable node is considered failed, in milliseconds",
+    "cluster-replica-priority": "Rank of a replica in a failover. It has no effect, because all members share it",
     "cluster-replica-validity-factor": (
         "Maximum disconnection time of a replica that can still be promoted, as a multiple of `cluster-node-timeout`; "
         "0 for no limit"

@@ -7,11 +7,13 @@ from typing import Any
 
 from tests.e2e.harness import probe, replication
 from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.environment import VERSION
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.replication import RECOVERY_TIMEOUT_S, ReplicationGroup
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.harness.scraping import AGENT_PORT, Scraper
 from tests.e2e.harness.writer import Flood
+from valkey_components.config.versions import has_reliable_forkless, image_of
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 
 CLUSTER = "cluster"
@@ -21,6 +23,10 @@ WRITES_PER_S = 5000
 #: The longest write gap if the memory guard does not wait for a fork, on a busy machine.
 MAX_GAP_S = 2.5
 MAXMEMORY = MemoryBudget(256 * MIB).maxmemory
+#: The `config` of a cache whose full syncs fork in any version, for the tests that wait for a slow fork to be ended.
+FORKING_CACHE = {"maxmemory-policy": "allkeys-lru"}
+if has_reliable_forkless(image_of(VERSION)):
+    FORKING_CACHE["forkless-policy"] = "require-fork"
 #: The same `maxmemory` with Valkey's own buffer limits, and a limit at which the memory guard never acts.
 AMPLE_MEMORY = {
     "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "4Gi"}},

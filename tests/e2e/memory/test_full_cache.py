@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.harness import direct
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
-from tests.e2e.harness.full_cache import CLUSTER, MAX_GAP_S, MIN_KEYS, FullCache, deploy_full_cache
+from tests.e2e.harness.full_cache import CLUSTER, FORKING_CACHE, MAX_GAP_S, MIN_KEYS, FullCache, deploy_full_cache
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.slow_link import limit_ingress
@@ -44,7 +44,7 @@ def test_full_sync_and_rolling_update_under_load(sandbox: Sandbox) -> None:
 
 
 def test_two_replicas_roll_out_under_load_and_a_slow_one_holds_up_no_write(sandbox: Sandbox) -> None:
-    cache = deploy_full_cache(sandbox, "replica", replicas=2)
+    cache = deploy_full_cache(sandbox, "replica", replicas=2, config=FORKING_CACHE)
     stack, name = cache.instance.stack, cache.instance.name
     before = {pod["metadata"]["uid"] for pod in cache.instance.pods().values()}
     with cache.under_load() as rollout:

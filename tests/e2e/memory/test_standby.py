@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.harness import direct, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
-from tests.e2e.harness.full_cache import MAX_GAP_S, MIN_KEYS, FullCache
+from tests.e2e.harness.full_cache import FORKING_CACHE, MAX_GAP_S, MIN_KEYS, FullCache
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.harness.slow_link import Link
@@ -36,7 +36,7 @@ def instances(module_sandbox: Sandbox, kube: Kube) -> Instances:
         "secrets", module_sandbox.namespace, {"metadata": {"name": secret["name"]}, "stringData": {"standby": "p"}}
     )
     users = [{"name": "standby", "commands": {"allow": ["info", "psync", "replconf"]}}]
-    stack = module_sandbox.stack(config=spec("256Mi", users=users, config={"maxmemory-policy": "allkeys-lru"}))
+    stack = module_sandbox.stack(config=spec("256Mi", users=users, config=FORKING_CACHE))
     stack.up()
     standby = {"source": {"host": f"{INSTANCE}-rw", "username": "standby", "passwordSecret": secret}}
     stack.change(SMALL, spec("128Mi", standby=standby))

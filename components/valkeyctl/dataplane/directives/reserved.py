@@ -31,7 +31,6 @@ RESERVED: tuple[tuple[str, str], ...] = (
     ),
     ("cluster-allow-replica-migration cluster-migration-barrier", "a replica must stay in its StatefulSet's shard"),
     ("cluster-replica-no-failover", "automatic failover must stay enabled"),
-    ("cluster-replica-priority", "the replica with the newest data is always promoted"),
     ("cluster-blacklist-ttl", "`CLUSTER FORGET` must keep its default ban of 60 seconds"),
     ("replicaof", "replication is determined by `shards` and `replicas`"),
     (
