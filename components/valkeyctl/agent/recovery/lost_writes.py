@@ -2,7 +2,8 @@
 
 A promoted server reports where it left its predecessor's replication stream, in `master_replid2` and
 `second_repl_offset`. A higher offset of the predecessor proves no loss, because pings, published messages, expiry and
-eviction advance it too. Only commands that change data also advance `rdb_changes_since_last_save`.
+eviction advance it too. Only commands that change data also advance `rdb_changes_since_last_save`, and from Valkey
+9.2 on the keys that expire.
 """
 
 import threading
@@ -15,6 +16,7 @@ from valkeyctl.agent.server.client import replication_info
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.write_pause import Upstream
 from valkeyctl.dataplane.connection.wire import MalformedReplyError
+from valkeyctl.dataplane.info import is_database, minor_version_tuple, parse_subfields
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Poll
 
@@ -51,7 +53,8 @@ class ObservedWrite:
 def write_between(before: ServerInfo, after: ServerInfo) -> ObservedWrite | None:
     """Return the write that two polls of one primary prove, or None. A save in between can hide it. Pure."""
     is_same_primary = before.is_primary and after.is_primary and _stream(before) == _stream(after)
-    if is_same_primary and _changes(after) > _changes(before) and after.offset > before.offset:
+    changes = _changes(after) - _changes(before)
+    if is_same_primary and changes > _changes_from_expiry(before, after) and after.offset > before.offset:
         return ObservedWrite(_stream(after), before.offset, after.offset, after.fields.get("master_replid2"))
     return None
 
@@ -62,6 +65,17 @@ def _stream(server: ServerInfo) -> str:
 
 def _changes(server: ServerInfo) -> int:
     return int(server.fields.get("rdb_changes_since_last_save", "0"))
+
+
+def _changes_from_expiry(before: ServerInfo, after: ServerInfo) -> int:
+    """Return how many of the changes between two polls may be expired keys."""
+    if (minor_version_tuple(after.fields.get("valkey_version", "")) or (0, 0)) < (9, 2):
+        return 0
+    return max(0, _expiring_keys(before) - _expiring_keys(after))
+
+
+def _expiring_keys(server: ServerInfo) -> int:
+    return sum(int(parse_subfields(value)["expires"]) for name, value in server.fields.items() if is_database(name))
 
 
 class LostWriteDetector:
