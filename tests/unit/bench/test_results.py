@@ -18,7 +18,7 @@ def saved() -> dict[str, summary.Result]:
     return summary.load_all()
 
 
-@pytest.mark.parametrize("path", sorted(record.RESULTS.iterdir()), ids=lambda path: path.name)
+@pytest.mark.parametrize("path", sorted(record.RESULTS.rglob("*.json")), ids=lambda path: path.name)
 def test_saved_result_matches_its_benchmark_schema(path: Path) -> None:
     benchmark, result = import_module(f"dev.bench.{path.stem}"), json.loads(path.read_text())
     samples = TypeAdapter(list[benchmark.Sample]).validate_python(result["samples"])

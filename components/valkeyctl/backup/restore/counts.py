@@ -25,7 +25,7 @@ _BUCKET_MS = 10_000
 _HORIZON_MS = 7 * 86_400_000
 """Later expiration times share one bucket, so that memory use does not grow with the dataset."""
 _CHANGE_FIELDS = ("rdb_changes_since_last_save", "rdb_last_save_time", "evicted_keys")
-"""The `INFO` fields of which at least one changes with every write. Expiration changes none of them."""
+"""The `INFO` fields of which at least one changes with every write. Expiration does too, from Valkey 9.2 on."""
 
 
 @dataclass
