@@ -249,7 +249,7 @@ RULES: tuple[Rule, ...] = (
         "a private key that leaks from one instance lets an attacker impersonate the servers of the others",
         "give each instance its own TLS Secret",
         spec_remedy="give each instance its own Secret in {networking.tls.certificate}, or set "
-        "{networking.tls.certificate.issuerRef}, which creates one certificate per instance",
+        "{networking.tls.certificate.generate}, which creates one certificate per instance",
         stack_check=access.shared_tls_secrets,
         valkey_only=True,
         limitations="instances in other stacks, and Secrets that have different names but the same key",

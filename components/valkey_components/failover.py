@@ -231,6 +231,9 @@ class FailoverServers(GroupServers[FailoverArgs]):
             agent_mounts=[{"name": _SENTINEL_VOLUME, "mount_path": SECRETS_DIR, "read_only": True}],
         )
 
+    def _shared_sentinels(self) -> str | None:
+        return self.sentinel_set if self.args.sentinel.reference else None
+
     def _certificate_names(self) -> CertificateNames:
         names = super()._certificate_names()
         own = self.args.sentinel

@@ -29,6 +29,7 @@ from .args import (
     validation,
 )
 from .args.jobs import backup, bootstrap
+from .args.networking import tls
 
 __all__ = [
     "S3",
@@ -64,6 +65,10 @@ __all__ = [
     "CaSecretDict",
     "Certificate",
     "CertificateDict",
+    "ClientAuth",
+    "ClientAuthDict",
+    "ClientCa",
+    "ClientCaDict",
     "ClusterArgs",
     "ClusterArgsDict",
     "ConnectionSecret",
@@ -80,6 +85,8 @@ __all__ = [
     "GcsCredentials",
     "GcsCredentialsDict",
     "GcsDict",
+    "Generate",
+    "GenerateDict",
     "Hostnames",
     "HostnamesDict",
     "ImagePullSecret",
@@ -333,9 +340,26 @@ class CaSecretDict(TypedDict, total=False):
 class CertificateDict(TypedDict, total=False):
     """The arguments of `Certificate` as a dict."""
 
+    generate: tls.Generate | GenerateDict | bool | None
     secret_name: Input[str | None]
-    issuer_ref: networking.IssuerReference | IssuerReferenceDict | None
+    issuer_ref: tls.IssuerReference | IssuerReferenceDict | None
     dns_names: Input[Sequence[Input[str]] | None]
+
+
+class ClientAuthDict(TypedDict, total=False):
+    """The arguments of `ClientAuth` as a dict."""
+
+    mode: Required[Input[Literal["none", "optional", "required"]]]
+    certificate_user: Input[Literal["CN", "URI"] | None]
+    ca: Input[Sequence[Input[tls.ClientCa | ClientCaDict]]]
+
+
+class ClientCaDict(TypedDict, total=False):
+    """The arguments of `ClientCa` as a dict."""
+
+    secret_name: Input[str | None]
+    config_map_name: Input[str | None]
+    key: Input[str]
 
 
 class ClusterArgsDict(TypedDict, total=False):
@@ -490,6 +514,14 @@ class GcsCredentialsDict(TypedDict, total=False):
     key: Input[str]
 
 
+class GenerateDict(TypedDict, total=False):
+    """The arguments of `Generate` as a dict."""
+
+    rotate: Input[str | None]
+    rotate_ca: Input[str | None]
+    overlap_s: Input[int]
+
+
 class HostnamesDict(TypedDict, total=False):
     """The arguments of `Hostnames` as a dict."""
 
@@ -580,7 +612,7 @@ class NetworkPolicyPeerDict(TypedDict, total=False):
 class NetworkingDict(TypedDict, total=False):
     """The arguments of `Networking` as a dict."""
 
-    tls: networking.Tls | TlsDict | None
+    tls: tls.Tls | TlsDict | None
     policy: networking.NetworkPolicy | NetworkPolicyDict
     cluster_domain: Input[str | None]
     access: access.Access | AccessDict
@@ -877,8 +909,8 @@ class TakeoverDict(TypedDict, total=False):
 class TlsDict(TypedDict, total=False):
     """The arguments of `Tls` as a dict."""
 
-    certificate: Required[networking.Certificate | CertificateDict]
-    client_auth: Input[Literal["none", "optional", "required"]]
+    certificate: Required[tls.Certificate | CertificateDict]
+    client_auth: Input[tls.ClientAuth | ClientAuthDict | Literal["none", "optional", "required"]]
 
 
 class TolerationDict(TypedDict, total=False):
@@ -898,6 +930,7 @@ class UserDict(TypedDict, total=False):
     enabled: Input[bool]
     password_secret: Input[users.UserPasswords | UserPasswordsDict | None]
     connection_secret: Input[users.ConnectionSecret | ConnectionSecretDict | None]
+    certificate: Input[bool]
     nopass: Input[bool]
     resetpass: Input[bool]
     commands: Input[users.UserCommands | UserCommandsDict]
@@ -994,8 +1027,14 @@ if TYPE_CHECKING:
     class CaSecret(backup.CaSecret):
         def __init__(self, **args: Unpack[CaSecretDict]) -> None: ...
 
-    class Certificate(networking.Certificate):
+    class Certificate(tls.Certificate):
         def __init__(self, **args: Unpack[CertificateDict]) -> None: ...
+
+    class ClientAuth(tls.ClientAuth):
+        def __init__(self, **args: Unpack[ClientAuthDict]) -> None: ...
+
+    class ClientCa(tls.ClientCa):
+        def __init__(self, **args: Unpack[ClientCaDict]) -> None: ...
 
     class ClusterArgs(cluster.ClusterArgs):
         def __init__(self, **args: Unpack[ClusterArgsDict]) -> None: ...
@@ -1021,6 +1060,9 @@ if TYPE_CHECKING:
     class GcsCredentials(backup.GcsCredentials):
         def __init__(self, **args: Unpack[GcsCredentialsDict]) -> None: ...
 
+    class Generate(tls.Generate):
+        def __init__(self, **args: Unpack[GenerateDict]) -> None: ...
+
     class Hostnames(access.Hostnames):
         def __init__(self, **args: Unpack[HostnamesDict]) -> None: ...
 
@@ -1033,7 +1075,7 @@ if TYPE_CHECKING:
     class InstanceRollout(instance.InstanceRollout):
         def __init__(self, **args: Unpack[InstanceRolloutDict]) -> None: ...
 
-    class IssuerReference(networking.IssuerReference):
+    class IssuerReference(tls.IssuerReference):
         def __init__(self, **args: Unpack[IssuerReferenceDict]) -> None: ...
 
     class JobResources(backup.JobResources):
@@ -1132,7 +1174,7 @@ if TYPE_CHECKING:
     class Takeover(cluster.Takeover):
         def __init__(self, **args: Unpack[TakeoverDict]) -> None: ...
 
-    class Tls(networking.Tls):
+    class Tls(tls.Tls):
         def __init__(self, **args: Unpack[TlsDict]) -> None: ...
 
     class Toleration(scheduling.Toleration):
@@ -1174,7 +1216,9 @@ else:
     BootstrapBackup = bootstrap.BootstrapBackup
     BootstrapRdb = bootstrap.BootstrapRdb
     CaSecret = backup.CaSecret
-    Certificate = networking.Certificate
+    Certificate = tls.Certificate
+    ClientAuth = tls.ClientAuth
+    ClientCa = tls.ClientCa
     ClusterArgs = cluster.ClusterArgs
     ConnectionSecret = users.ConnectionSecret
     Destination = backup.Destination
@@ -1183,11 +1227,12 @@ else:
     FailoverArgs = replication.FailoverArgs
     Gcs = backup.Gcs
     GcsCredentials = backup.GcsCredentials
+    Generate = tls.Generate
     Hostnames = access.Hostnames
     ImagePullSecret = pod.ImagePullSecret
     InPlace = bootstrap.InPlace
     InstanceRollout = instance.InstanceRollout
-    IssuerReference = networking.IssuerReference
+    IssuerReference = tls.IssuerReference
     JobResources = backup.JobResources
     Migration = cluster.Migration
     Module = modules.Module
@@ -1220,7 +1265,7 @@ else:
     Standby = standby.Standby
     Switchover = replication.Switchover
     Takeover = cluster.Takeover
-    Tls = networking.Tls
+    Tls = tls.Tls
     Toleration = scheduling.Toleration
     User = users.User
     UserChannels = users.UserChannels

@@ -19,6 +19,8 @@ from valkeyctl.kube.labels import (
     config_name,
     connection_secret_name,
     desired_state_name,
+    generated_ca_name,
+    generated_certificate_name,
     job_status_name,
     primary_lease_name,
     primary_service_name,
@@ -164,12 +166,13 @@ def _reserved_names(instance: str, architecture: str) -> Iterator[str]:
     The Sentinel name is reserved for every replication group, because `replica` can change to `failover` in place.
     """
     secrets = (secret_name, system_secret_name, connection_secret_name, certificate_name)
+    certificates = (generated_ca_name, generated_certificate_name)
     others = (headless_name, config_name, agent_name, status_name, desired_state_name, dashboard_name)
     jobs = (backup_name, job_status_name, verify_name, bootstrap_name)
     group = (primary_service_name, replicas_service_name, primary_lease_name, sentinel_set_name)
     is_cluster = architecture == CLUSTER
     yield instance
-    yield from (name(instance) for name in (*secrets, *jobs, *others))
+    yield from (name(instance) for name in (*secrets, *certificates, *jobs, *others))
     if not is_cluster:
         yield from (name(instance) for name in group)
     yield from (workload_name(instance, shard) for shard in range(MAX_SHARDS if is_cluster else 1))

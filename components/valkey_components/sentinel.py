@@ -114,7 +114,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             names = ResourceNames.create(name, inputs.spec.name or name, opts)
             if problem := sentinel_name_problem(names.instance):
                 raise pulumi.RunError(f"invalid Sentinel set name {names.instance!r}: {problem}")
-            inputs.refuse(partial(_access_problems, inputs.spec))
+            inputs.refuse(partial(_networking_problems, inputs.spec))
             self._args = inputs.spec
             opts = inputs.component_options(names.with_aliases(self, opts))
         else:
@@ -273,9 +273,11 @@ class ValkeySentinel(pulumi.ComponentResource):
                 yield children.service(f"{name}-{ordinal}", spec, access)
 
 
-def _access_problems(args: SentinelArgs) -> Iterator[Problem]:
+def _networking_problems(args: SentinelArgs) -> Iterator[Problem]:
     if args.networking.access.model_dump() != Access().model_dump():
         yield Problem(("networking", "access"), None, "is supported only for an instance with its own Sentinels")
+    if args.tls and (field := args.tls.client_auth.certificate_user):
+        yield Problem(("networking", "tls", "clientAuth", "certificateUser"), field, "has no effect on Sentinels")
 
 
 def sentinel_certificate_names(set_name: str, replicas: int) -> CertificateNames:

@@ -167,7 +167,11 @@ class Servers[ArgsT: Args]:
     @property
     def connection_secrets(self) -> tuple[ConnectionSecretSpec, ...]:
         """The connection Secrets in the spec."""
-        return connection_secret_specs(self.instance, self.args.users, self.args.connection_secret, self.password)
+        args = self.args
+        certificates = args.tls is not None and args.tls.issues_client_certificates
+        return connection_secret_specs(
+            self.instance, args.users, args.connection_secret, self.password, certificates=certificates
+        )
 
     def connection_sources(self) -> list[str]:
         """Return the Secrets that the agents read to fill the connection Secrets, apart from the users' passwords."""
@@ -290,8 +294,21 @@ class Servers[ArgsT: Args]:
         return dry_run_placement(self.args.scheduling, self._template()) if has_dry_run else None
 
     def tls_input(self) -> TlsInputs | None:
-        """Return the `tls` input of `Preflight` and `IssuedCertificate`."""
-        return tls.preflight_input(self.args.networking, self.instance, self._certificate_names())
+        """Return the `tls` input of `Preflight`, `IssuedCertificate` and `GeneratedCertificate`."""
+        inputs = tls.preflight_input(self.args.networking, self.instance, self._certificate_names())
+        if inputs is None or inputs.generated is None:
+            return inputs
+        users = tuple(user.name for user in self.args.users if user.certificate)
+        secrets = [secret for secret in self.connection_secrets if secret.certificate]
+        clients = {secret.name: secret.user if secret.user in users else "" for secret in secrets}
+        generated = replace(
+            inputs.generated, certificate_users=users, clients=clients, shared_sentinels=self._shared_sentinels()
+        )
+        return replace(inputs, generated=generated)
+
+    def _shared_sentinels(self) -> str | None:
+        """Return the set of Sentinels that the instance references, if any."""
+        return None
 
     def _certificate_names(self) -> tls.CertificateNames:
         """Return the DNS names that the TLS certificate must cover (Pods) and should cover (Services)."""

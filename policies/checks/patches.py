@@ -97,7 +97,7 @@ _SERVER_POD = PodAllowance(
         "agent": Allowance(
             volumes=(
                 *("agent-api", "code", "code-source", "config", "data", "declared", "exporter", "kept", "run"),
-                *("secret", "sentinel", "system", "tls"),
+                *("secret", "sentinel", "system", "tls", "tls-client-cas"),
             ),
             fields=("command", "postStart", "livenessProbe"),
             variables=("INSTANCE", "PASSWORD_KEY", "PASSWORD_SECRET", "SERVER_VERSION", "SPEC_MEMORY_LIMIT"),
@@ -109,7 +109,9 @@ _SERVER_POD = PodAllowance(
 #: A Sentinel's `data` volume is not shared, because its config file contains passwords.
 _SENTINEL_POD = PodAllowance(
     {
-        "sentinel": Allowance(volumes=("code", "data", "names", "secret", "tls"), fields=_SERVER_FIELDS),
+        "sentinel": Allowance(
+            volumes=("code", "data", "names", "secret", "tls", "tls-client-cas"), fields=_SERVER_FIELDS
+        ),
         "names": Allowance(
             volumes=("code", "code-source", "data", "names"),
             fields=("command", "postStart"),

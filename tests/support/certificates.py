@@ -21,9 +21,17 @@ class Authority:
 
     `ca` is the path of the CA certificate. With `with_key_usage=False`, that certificate has no key usage extension.
     With `parent`, it is an intermediate CA: `ca` has the whole chain, and `pem` only its own certificate.
+    With `permitted_uri_host`, it has a name constraint.
     """
 
-    def __init__(self, folder: Path, *, with_key_usage: bool = True, parent: Authority | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        with_key_usage: bool = True,
+        parent: Authority | None = None,
+        permitted_uri_host: str = "",
+    ) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self._folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -36,13 +44,21 @@ class Authority:
             x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False
         )
         builder = builder.add_extension(key_usage(sign_certificates=True), critical=True) if with_key_usage else builder
+        if permitted_uri_host:
+            permitted = [x509.UniformResourceIdentifier(permitted_uri_host)]
+            builder = builder.add_extension(x509.NameConstraints(permitted, None), critical=True)
         certificate = builder.sign(issuer._key, hashes.SHA256())
         self.ca = folder / "ca.pem"
         self.pem = certificate.public_bytes(serialization.Encoding.PEM).decode()
         self.ca.write_text(self.pem + (parent.ca.read_text() if parent else ""))
 
     def pair(
-        self, *names: str, hours: float = DEFAULT_VALIDITY_HOURS, age_hours: float = 1, server_only: bool = False
+        self,
+        *names: str,
+        hours: float = DEFAULT_VALIDITY_HOURS,
+        age_hours: float = 1,
+        server_only: bool = False,
+        uri: str = "",
     ) -> tuple[Path, Path]:
         """Issue a certificate, and return the paths of the certificate and its key.
 
@@ -51,14 +67,15 @@ class Authority:
             hours: Time from now until the certificate expires.
             age_hours: Time since the certificate became valid.
             server_only: Restrict the extended key usage to server authentication.
+            uri: A further subject alternative name, which need not be a valid URI.
         """
         name = names[0]
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
         builder = self._builder(subject, key.public_key(), hours=hours, age_hours=age_hours)
-        builder = builder.add_extension(
-            x509.SubjectAlternativeName([alternative_name(entry) for entry in names]), critical=False
-        )
+        uris = [x509.UniformResourceIdentifier(uri)] if uri else []
+        alternatives = x509.SubjectAlternativeName([*map(alternative_name, names), *uris])
+        builder = builder.add_extension(alternatives, critical=False)
         if server_only:
             usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
             builder = builder.add_extension(usage, critical=False)

@@ -7,6 +7,9 @@ AGENT_WRITES = "e2e/security/test_agent_writes.py"
 DEFAULT_CLUSTER = "e2e/deployment/test_default_cluster.py"
 BUILT_IN_USERS = "dataplane/test_acl_rules.py::test_each_user_has_only_its_own_permissions"
 SENTINEL_CLIENTS = "integration/components/test_sentinel_script.py::test_client_user_has_read_only_access"
+LOGINS = "dataplane/test_certificate_login.py"
+ISSUER = "unit/operations/test_generated_certificates.py"
+GENERATED = "e2e/security/test_generated_certificates.py::test_clients_log_in_by_certificate_and_reach_no_bus"
 AGENT_RBAC = f"{DEFAULT_CLUSTER}::test_agents_have_few_permissions"
 JOB_RBAC = f"{ATTACKERS}::test_jobs_read_no_secret_through_the_api"
 OVERRIDE_RBAC = "e2e/recovery/test_on_call.py::test_neither_an_agent_nor_a_job_may_write_the_record"
@@ -50,6 +53,23 @@ TESTS: dict[str, dict[str, list[str]]] = {
         "In `failover`, publish on Sentinel's hello channel": [
             "dataplane/test_declared_users.py::test_user_is_refused_exactly_if_it_could_forge_a_hello",
             "dataplane/test_declared_users.py::test_user_with_all_channels_cannot_forge_a_hello_from_a_script",
+        ],
+    },
+    "A client certificate, or the key of a CA in `clientAuth.ca`": {
+        "Log in as a system user, or as one with a password": [
+            f"{LOGINS}::test_no_certificate_logs_in_as_a_system_user_or_one_with_a_password",
+            f"{LOGINS}::test_generated_certificates_log_in_only_their_own_user",
+            "unit/settings/test_networking.py::test_login_is_refused_if_a_ca_could_sign_the_name_of_a_system_user",
+            f"{ISSUER}::test_name_of_a_certificate_gets_a_password_only_with_a_new_ca",
+        ],
+        "Pose as a server": [
+            f"{LOGINS}::test_certificate_of_a_clients_ca_is_not_valid_for_a_server",
+            "integration/components/test_sentinel_renewal.py::test_sentinel_trusts_the_clients_cas_as_the_servers_do",
+        ],
+        "Reach the cluster bus past the NetworkPolicy": [
+            GENERATED,
+            "unit/settings/test_networking.py::test_cluster_with_client_certificates_needs_its_network_policy",
+            "unit/operations/test_enforcement.py::test_every_update_with_client_certificates_tests_the_policy",
         ],
     },
     "The Sentinel client password": {
@@ -96,6 +116,7 @@ TESTS: dict[str, dict[str, list[str]]] = {
         "Obtain a password, a hash or a TLS key": [
             f"{ATTACKERS}::test_no_password_hash_or_tls_key_is_readable_outside_a_secret",
             "e2e/journeys/test_team.py::test_no_password_is_readable_outside_its_secret",
+            GENERATED,
         ],
     },
     "Control of a value in `config`, `users` or `modules`": {

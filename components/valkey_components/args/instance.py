@@ -41,7 +41,8 @@ from .jobs.backup import Backup
 from .jobs.bootstrap import Bootstrap, SourceServer, bootstrap_problems
 from .modules import Modules, is_module_setting, module_setting_problems
 from .monitoring import Monitoring
-from .networking import Networking, Tls
+from .networking import Networking, bus_problems
+from .networking.tls import Tls, login_problems
 from .pod import KubernetesObject, ObjectMetadata, PodSettings
 from .resources import Amounts, Resources, VolumeSize
 from .search import search_problems
@@ -564,6 +565,9 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
         yield from standby_problems(
             args.standby, is_cluster=args.cluster_mode, has_bootstrap=args.bootstrap is not None
         )
+    if args.cluster_mode:
+        yield from bus_problems(args.networking)
+    yield from login_problems(args.tls, args.users, args.server_image)
     yield from _config_problems(args, replicas)
     yield from search_problems(args.modules, args.config, args.networking, cluster=args.cluster_mode)
 

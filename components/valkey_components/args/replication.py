@@ -21,6 +21,7 @@ from .instance import (
     ordinal_problems,
     too_few_replicas_reason,
 )
+from .networking.tls import shared_ca_problems
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
 from .users import hello_channel_problems
@@ -32,6 +33,8 @@ def _common_problems(args: ReplicationSettings) -> Iterator[Problem]:
     yield from common_problems(args, args.replicas)
     own_sentinels = isinstance(args, FailoverSettings) and args.sentinel.reference is None
     yield from group_problems(args.networking.access, tls=args.tls is not None, own_sentinels=own_sentinels)
+    if isinstance(args, FailoverSettings) and not own_sentinels and args.tls:
+        yield from shared_ca_problems(args.tls)
     yield from port_problems(args.networking.access, args.exposed_services)
     yield from ordinal_problems(("primary",), args.primary or 0, args.replicas)
     if args.switchover is not None:
@@ -234,6 +237,9 @@ def sentinel_problems(instances: Mapping[str, InstanceSettings]) -> Iterator[Pro
                 instance.tls,
                 f"the Sentinels of {reference.name} {tls_state}; set networking.tls on both instances or on neither",
             )
+        elif owner is not None and _is_generated(owner) != _is_generated(instance):
+            reason = f"needs the CA of the Sentinels of {reference.name}; set generate on both instances or on neither"
+            yield Problem((name, "networking", "tls", "certificate"), None, reason)
         elif owner is not None and owner.networking.cluster_domain != instance.networking.cluster_domain:
             reason = f"must be the same as for {reference.name}, whose Sentinels monitor this instance"
             yield Problem((name, "networking", "clusterDomain"), instance.networking.cluster_domain, reason)
@@ -242,6 +248,10 @@ def sentinel_problems(instances: Mapping[str, InstanceSettings]) -> Iterator[Pro
             yield Problem((*path, "replicas"), reference.replicas, reason)
         else:
             yield from quorum_problems(_with_resolved_reference(instance, instances).sentinel, name, "sentinel")
+
+
+def _is_generated(instance: InstanceSettings) -> bool:
+    return instance.tls is not None and instance.tls.certificate.generate is not None
 
 
 def referenced_sentinel_owner(instance: InstanceSettings) -> str:

@@ -112,6 +112,10 @@ class User(Model):
         "`passwordSecret.keys`. Set it to `{}` for no copies.",
         examples=[{"namespaces": ["shop"]}],
     )
+    certificate: bool = Field(
+        default=False,
+        description="Replaces the user's password with a login by `networking.tls.clientAuth.certificateUser`.",
+    )
     nopass: bool = Field(default=False, description="Lets anyone authenticate as this user, with any password.")
     resetpass: bool = Field(
         default=False, description="Gives the user no password, so that no client can authenticate as it."
@@ -132,7 +136,12 @@ class User(Model):
     )
 
     def _problems(self) -> Iterator[Problem]:
-        sources = {"passwordSecret": self.password_secret, "nopass": self.nopass, "resetpass": self.resetpass}
+        sources = {
+            "passwordSecret": self.password_secret,
+            "certificate": self.certificate,
+            "nopass": self.nopass,
+            "resetpass": self.resetpass,
+        }
         chosen = [key for key, value in sources.items() if value]
         name_is_key = self.reads_secret and not (self.password_secret or UserPasswords()).keys
         if len(chosen) > 1:
@@ -146,6 +155,8 @@ class User(Model):
             yield Problem(("connectionSecret",), None, "needs a password, or clients connect as default; remove nopass")
         elif self.name == DEFAULT and self.resetpass:
             yield Problem(("resetpass",), self.resetpass, "is not supported for default; set enabled: false")
+        elif self.name == DEFAULT and self.certificate:
+            yield Problem(("certificate",), self.certificate, "is not supported for default; add another user")
         elif name_is_key and not re.fullmatch(SECRET_KEY, self.name):
             yield Problem(("name",), self.name, "is not a valid Secret key; set passwordSecret.keys")
         if self.name == DEFAULT and self.enabled:
@@ -154,7 +165,7 @@ class User(Model):
     @property
     def reads_secret(self) -> bool:
         """Whether the user's passwords come from `passwordSecret`, or from its default."""
-        return self.enabled and not (self.nopass or self.resetpass or self.name == DEFAULT)
+        return self.enabled and not (self.certificate or self.nopass or self.resetpass or self.name == DEFAULT)
 
 
 Users = Annotated[Sequence[User], unique("name")]
@@ -211,9 +222,12 @@ def user_specs(instance: str, users: Sequence[User]) -> tuple[UserSpec, ...]:
 
 
 def connection_secret_specs(
-    instance: str, users: Sequence[User], default: ConnectionSecret, password: SecretKey
+    instance: str, users: Sequence[User], default: ConnectionSecret, password: SecretKey, *, certificates: bool = False
 ) -> tuple[ConnectionSecretSpec, ...]:
-    """Return the records of the connection Secrets, starting with that of `default`, which has `password`."""
+    """Return the records of the connection Secrets, starting with that of `default`, which has `password`.
+
+    `certificates` is whether each has a generated client certificate.
+    """
     settings = {DEFAULT: default} | {user.name: user.connection_secret for user in users if user.connection_secret}
     specs = {user.name: user for user in user_specs(instance, users)}
     if specs[DEFAULT].enabled and not specs[DEFAULT].nopass:
@@ -225,6 +239,7 @@ def connection_secret_specs(
             namespaces=tuple(sorted(set(secret.namespaces))),
             password_secret=specs[user].secret,
             password_keys=specs[user].keys,
+            certificate=certificates or None,
         )
         for user, secret in settings.items()
     )

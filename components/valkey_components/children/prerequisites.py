@@ -22,16 +22,22 @@ from valkeyctl.kube.labels import (
     backup_name,
     bootstrap_name,
     external_service_name,
+    generated_ca_name,
     job_status_name,
     verify_name,
 )
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.inputs.instance import TlsInputs
-from valkeyctl.providers.resources.steps import BackupDestination, IssuedCertificate, UpgradeBackup
+from valkeyctl.providers.resources.steps import (
+    BackupDestination,
+    GeneratedCertificate,
+    IssuedCertificate,
+    UpgradeBackup,
+)
 
 from ..args.jobs.backup import JobSettings, Pvc
 from ..args.jobs.bootstrap import InstanceSource, SourceServer
-from ..args.networking import Tls
+from ..args.networking.tls import Tls
 from ..args.search import uses_coordinator
 from ..args.validation import Problem
 from ..manifests import admission, rbac
@@ -104,9 +110,26 @@ def create_network_policy(children: Children, servers: Servers[Args]) -> list[pu
 
 
 def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resource]:
-    """Create a cert-manager Certificate if `tls` has an issuer, and return what the Pods must wait for."""
-    if tls is None or tls.certificate.issuer_ref is None:
+    """Create the certificate, unless the user provides it, and return what the Pods must wait for."""
+    if tls is None:
         return []
+    if tls.certificate.generate is not None:
+        return [_generate_certificate(children, tls)]
+    return [_request_certificate(children, tls)] if tls.certificate.issuer_ref else []
+
+
+def _generate_certificate(children: Children, tls: Tls) -> pulumi.Resource:
+    preflight = children.preflight
+    owner = preflight.args["instance"]
+    name = tls.secret_of(owner)
+    for secret in (name, generated_ca_name(owner)):
+        preflight.add_object("v1", "Secret", secret)
+    options = children.unprotected().options()
+    return GeneratedCertificate(children.names.of(name), preflight, options, labels=children.identity.labels())
+
+
+def _request_certificate(children: Children, tls: Tls) -> pulumi.Resource:
+    """Create a cert-manager Certificate, and return the resource that waits for it."""
     args = children.preflight.args
     name = tls.secret_of(args["instance"])
     namespace = children.identity.namespace
@@ -126,7 +149,7 @@ def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resou
     # cert-manager overwrites an existing Secret of this name, and leaves its Secret behind after a destroy.
     # `Preflight` therefore checks the owner of the Secret, and deletes it with the instance.
     children.preflight.add_object("v1", "Secret", name)
-    return [IssuedCertificate(children.names.of(name), children.preflight, children.options(certificate))]
+    return IssuedCertificate(children.names.of(name), children.preflight, children.options(certificate))
 
 
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:

@@ -352,7 +352,7 @@ def _defaults(args: Settings) -> dict[str, str]:
     if is_at_least(args.server_image, 9, 2):
         defaults.update(DEFAULTS_SINCE_9_2)
     if args.tls:
-        defaults.update(tls.client_auth_directive(args.tls.client_auth))
+        defaults.update(tls.client_auth_directive(args.tls.client_auth.mode))
     return defaults
 
 

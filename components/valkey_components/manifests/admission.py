@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import (
     CA_KEY,
@@ -106,7 +107,7 @@ def _pod_rules() -> dict[str, str]:
 
 
 def _secret_rules() -> dict[str, str]:
-    keys = (PASSWORD_KEY, URI_KEY, CA_KEY, SENTINEL_PASSWORD_KEY)
+    keys = (PASSWORD_KEY, URI_KEY, CA_KEY, CERT_FILE, KEY_FILE, SENTINEL_PASSWORD_KEY)
     return {
         f"may change only the keys {', '.join(keys)}": _only_keys_changed("?data", *keys),
         "may not change the metadata of a Secret": _unchanged(_METADATA),

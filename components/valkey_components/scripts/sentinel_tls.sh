@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs sentinel.sh, and restarts the Sentinel when its certificate is renewed, because a Sentinel cannot reload it.
-# POSIX sh; requires the tools of sentinel.sh and `timeout`.
+# POSIX sh; requires the tools of sentinel.sh, `base64` and `timeout`.
 #
 # A restarted Sentinel reconnects, and would mark a primary as down if the new files cannot verify it. The restart
 # therefore waits until the files are usable, and verify every monitored primary. To stagger the restarts, each Sentinel
@@ -10,10 +10,43 @@ set -eu
 script_dir="${0%/*}"
 tls="$VALKEY_TLS"
 state_file="${VALKEY_DATA:-/data}/sentinel.conf"
+client_cas="${VALKEY_CLIENT_CAS:-}"
+trusted="${VALKEY_DATA:-/data}/trusted.crt"
 slot_s="${VALKEY_RESTART_SLOT_S:-10}"
 
 tls_hash() {
-  cat "$tls/ca.crt" "$tls/tls.crt" "$tls/tls.key" 2>/dev/null | sha256sum
+  cat "$tls/ca.crt" "$tls/tls.crt" "$tls/tls.key" ${client_cas:+"$client_cas"/*.crt} 2>/dev/null | sha256sum
+}
+
+# Prints the certificates in file $1 with OpenSSL's trust settings for clients only, as client_cas.py does for servers.
+only_for_clients() {
+  body=""
+  { cat "$1" && echo; } | tr -d '\r' | while read -r line; do
+    case "$line" in
+    "-----BEGIN CERTIFICATE-----") body="" ;;
+    "-----END CERTIFICATE-----")
+      echo "-----BEGIN TRUSTED CERTIFICATE-----"
+      { echo "$body" | base64 -d || :; printf '\060\014\060\012\006\010\053\006\001\005\005\007\003\002'; } | base64
+      echo "-----END TRUSTED CERTIFICATE-----"
+      ;;
+    *) body="$body$line" ;;
+    esac
+  done
+}
+
+# Writes the CAs that a Sentinel with `clientAuth.ca` trusts. It omits a source with which it could not start.
+write_trusted_cas() {
+  { cat "$tls/ca.crt" && echo; } >"$trusted"
+  for source in "$client_cas"/*.crt; do
+    [ -f "$source" ] || continue
+    { cat "$trusted" && only_for_clients "$source"; } >"$trusted.new"
+    # A test server that was only slow has been killed. One that rejects its settings exits with 1.
+    if is_usable "$trusted.new" || [ "$test_status" -ne 1 ]; then
+      mv -f "$trusted.new" "$trusted"
+    else
+      echo "sentinel_tls.sh: not trusting $source: a server cannot load it"
+    fi
+  done
 }
 
 # Succeeds if a server replies to PING over TLS with the current files.
@@ -27,11 +60,11 @@ responds() {
 }
 
 # Succeeds if the current files work on both sides of a connection. The image has no `openssl`, so this starts a server
-# without users on the loopback address. Its port varies, in case a sidecar uses one of them.
+# without users on the loopback address. Its port varies, in case a sidecar uses one of them. $1 has the CAs.
 is_usable() {
   test_port=$((27000 + $(date +%s) % 1000))
   "${VALKEY_SERVER:-valkey-server}" --port 0 --bind 127.0.0.1 --tls-port "$test_port" --tls-auth-clients yes \
-    --tls-ca-cert-file "$tls/ca.crt" --tls-cert-file "$tls/tls.crt" --tls-key-file "$tls/tls.key" \
+    --tls-ca-cert-file "$1" --tls-cert-file "$tls/tls.crt" --tls-key-file "$tls/tls.key" \
     --dir / --save "" --user default off >/dev/null 2>&1 &
   test_server=$! usable=""
   for _ in 1 2 3 4 5; do
@@ -39,12 +72,13 @@ is_usable() {
     if responds -h 127.0.0.1 -p "$test_port"; then usable=yes && break; fi
   done
   kill -KILL "$test_server" 2>/dev/null || :
-  wait "$test_server" 2>/dev/null || :
+  test_status=0
+  wait "$test_server" 2>/dev/null || test_status=$?
   [ -n "$usable" ]
 }
 
 can_restart() {
-  if ! is_usable; then
+  if ! is_usable "$tls/ca.crt"; then
     [ "$reported_hash" = "$(tls_hash)" ] || echo "sentinel_tls.sh: keeping the previous certificate: $reply"
     reported_hash=$(tls_hash)
     return 1
@@ -65,6 +99,7 @@ server="" terminating="" reported_hash=""
 trap 'terminating=yes; [ -z "$server" ] || kill -TERM "$server" 2>/dev/null || :' TERM INT
 while :; do
   loaded_hash=$(tls_hash) renewed=""
+  [ -z "$client_cas" ] || write_trusted_cas
   sh "${VALKEY_START:-$script_dir/sentinel.sh}" &
   server=$!
   # Forward a signal that arrived before the Sentinel was started.

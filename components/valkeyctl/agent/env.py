@@ -28,7 +28,7 @@ SELF_CHECK_PATH = "/self-check"
 METRICS_PORT = 9380
 """The HTTP port for Prometheus."""
 CLOSED_PORT = 65535
-"""The port that the NetworkPolicy of a cluster without TLS opens to nobody. It is the last, so one range omits it."""
+"""The port that a NetworkPolicy that protects a cluster bus opens to nobody. It is the last, so one range omits it."""
 EXPORTER_PORT = 9121
 """The HTTP port with the metrics of the exporter sidecar."""
 EXPORTER_LOOPBACK = ("127.0.0.1", 9381)
@@ -43,6 +43,10 @@ VOLUME_VARIABLE = "VALKEY_HAS_VOLUME"
 """The variable that is set if `Environment.has_volume` holds."""
 AOF_ACL_VARIABLE = "VALKEY_AOF_CHECKS_ACL"
 """The variable that is set if `Environment.aof_checks_acl` holds."""
+CLIENT_CAS_VARIABLE = "VALKEY_CLIENT_CAS"
+"""The variable with `Environment.client_cas`. `sentinel_tls.sh` reads it too."""
+CERTIFICATE_USER_VARIABLE = "VALKEY_CERTIFICATE_USER"
+"""The variable with `Environment.certificate_user`."""
 
 
 PRESTOP_WAIT_S = 40.0
@@ -79,6 +83,8 @@ class Environment:
             created.
         run: The directory on a memory volume that the agent and the server share.
         tls: The directory of the certificates, or None without TLS.
+        client_cas: The directory with a file for each existing source in `clientAuth.ca`, or None without that key.
+        certificate_user: The field by which a client certificate logs in: `CN`, `URI` or "".
         architecture: The instance's topology.
         automatic_failover_s: The duration of the primary Lease in seconds, or None without Lease failover.
         sentinels: The addresses of the Sentinels, in the `failover` topology.
@@ -115,6 +121,8 @@ class Environment:
     desired_state_file: Path = Path("/etc/valkey-declared/declared.json")
     run: Path = Path("/run/valkey")
     tls: Path | None = None
+    client_cas: Path | None = None
+    certificate_user: str = ""
     architecture: str = CLUSTER
     automatic_failover_s: float | None = None
     sentinels: tuple[Address, ...] = ()
@@ -245,6 +253,8 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         desired_state_file=Path(variables.get("VALKEY_DECLARED", "/etc/valkey-declared/declared.json")),
         run=Path(variables.get("VALKEY_RUN", "/run/valkey")),
         tls=optional_path("VALKEY_TLS"),
+        client_cas=optional_path(CLIENT_CAS_VARIABLE),
+        certificate_user=variables.get(CERTIFICATE_USER_VARIABLE, ""),
         architecture=architecture,
         automatic_failover_s=float(lease_s) if lease_s else None,
         sentinels=tuple(Address(host, int(port)) for host, _, port in sentinels),

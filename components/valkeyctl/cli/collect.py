@@ -342,10 +342,9 @@ def _with_agent_checks(found: FoundInstance, current: Overview, observation: _St
     pods = [one.endpoint.pod for one in observation.outcomes.values() if isinstance(one, NodeView | ServerView)]
     is_manual = found.architecture == REPLICA and desired.automatic_failover_s is None
     can_fail_over = desired.is_redundant and not is_manual and desired.source is None
-    has_open_bus = found.architecture == CLUSTER and not (desired.credentials or {}).get("tls")
     with ThreadPoolExecutor() as pool:
         checks = pool.submit(check_agents, found.api, found.namespace, pods)
-        isolation = enforcement_conditions(found.discovery) if has_open_bus else []
+        isolation = enforcement_conditions(found.discovery) if found.architecture == CLUSTER else []
     added = checks.result().conditions(is_ready=is_ready, can_fail_over=can_fail_over)
     phase = str(Phase.DEGRADED) if is_ready and unhealthy_conditions(added) else current.phase
     return replace(current, phase=phase, conditions=(*current.conditions, *added, *isolation))

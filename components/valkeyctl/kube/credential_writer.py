@@ -14,10 +14,18 @@ from urllib.parse import quote
 from valkeyctl.dataplane.auth.acl import DEFAULT, password_hash
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import is_hash
+from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import CA_KEY, PASSWORD_KEY, SENTINEL_PASSWORD_KEY, URI_KEY, uri_scheme
+from valkeyctl.kube.labels import (
+    CA_KEY,
+    PASSWORD_KEY,
+    SENTINEL_PASSWORD_KEY,
+    URI_KEY,
+    client_certificate_keys,
+    uri_scheme,
+)
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
 
 Data = Mapping[str, bytes]
@@ -40,11 +48,15 @@ class Acls(Protocol):
 def sources_of(spec: ConnectionSecretSpec, desired: DesiredState) -> dict[str, tuple[str, Sequence[str]]]:
     """Return the Secret and the keys from which each credential of a connection Secret is read."""
     sentinels = desired.sentinel_config
+    tls_secret = (desired.credentials or {}).get("tls")
     sources = {
         PASSWORD_KEY: (spec.password_secret, spec.password_keys),
-        CA_KEY: ((desired.credentials or {}).get("tls"), (CA_KEY,)),
+        CA_KEY: (tls_secret, (CA_KEY,)),
         SENTINEL_PASSWORD_KEY: (sentinels.set_name if sentinels else None, (PASSWORD_KEY,)),
     }
+    if spec.certificate:
+        certificate, private_key = client_certificate_keys(spec.name)
+        sources |= {CERT_FILE: (tls_secret, (certificate,)), KEY_FILE: (tls_secret, (private_key,))}
     return {key: (secret, keys) for key, (secret, keys) in sources.items() if secret}
 
 
@@ -88,9 +100,12 @@ class CredentialWriter:
     def read(self, spec: ConnectionSecretSpec) -> dict[str, bytes]:
         """Read the credentials from their sources. Raises SecretMissingError if one is missing."""
         credentials: dict[str, bytes] = {}
-        for key, (name, keys) in sources_of(spec, self.desired).items():
-            source = decode_data(self.api.find(path_of("v1", "secrets", self.namespace, name)))
-            credentials[key] = first_value(spec, source, keys)
+        sources = sources_of(spec, self.desired)
+        # One read of each Secret, so that a certificate and its key belong together.
+        names = dict.fromkeys(name for name, _ in sources.values())
+        data = {name: decode_data(self.api.find(path_of("v1", "secrets", self.namespace, name))) for name in names}
+        for key, (name, keys) in sources.items():
+            credentials[key] = first_value(spec, data[name], keys)
             if not credentials[key]:
                 raise SecretMissingError(
                     f"cannot write connection Secret {spec.name}",

@@ -95,6 +95,8 @@ LAST_PRIMARY_ANNOTATION = "valkeyctl/last-primary"
 ROTATED_ANNOTATION = "valkeyctl/rotated"
 #: The earlier values of that annotation, in the format of `records/tokens.py`.
 USED_ROTATIONS_ANNOTATION = "valkeyctl/used-rotations"
+#: On the Secret of a generated certificate: the instance or set of Sentinels whose CA has signed it.
+CA_LABEL = "valkeyctl/ca"
 #: On a Pod: the `resourceVersion` of a changed Secret. Any update of a Pod makes the kubelet refresh its mounts.
 SECRET_VERSION_ANNOTATION = "valkeyctl/secret-version"  # noqa: S105 - an annotation name
 
@@ -277,6 +279,21 @@ def connection_secret_name(instance: str) -> str:
 def system_secret_name(name: str) -> str:
     """Return the name of the Secret with the system users' passwords, given an instance's or a Sentinel set's name."""
     return f"{name}-system"
+
+
+def generated_ca_name(owner: str) -> str:
+    """Return the name of the Secret with the generated CA and its key, given an instance's or a Sentinel set's name."""
+    return f"{owner}-generated-ca"
+
+
+def generated_certificate_name(owner: str) -> str:
+    """Return the name of the Secret with the generated certificates, given an instance's or a Sentinel set's name."""
+    return f"{owner}-generated-tls"
+
+
+def client_certificate_keys(connection_secret: str) -> tuple[str, str]:
+    """Return the keys in that Secret of the client certificate and the private key for a connection Secret."""
+    return f"{connection_secret}.crt", f"{connection_secret}.key"
 
 
 def system_credentials(name: str, user: str = OPERATOR, *, tls: str = "") -> dict[str, str | None]:

@@ -110,11 +110,19 @@ def _field_type(field: FieldInfo) -> str:
     kind = _type(field.annotation)
     if nested_model(field) and _accepts(field, shorthand=False):
         kind += " | bool" if _accepts(field, shorthand=True) else " | Literal[False]"
+    if (model := nested_model(field)) and (words := _words_for(field, model)):
+        kind += f" | Literal[{', '.join(map(repr, words))}]"
     return kind if is_plain(field) else f"Input[{kind}]"
 
 
-def _accepts(field: FieldInfo, *, shorthand: bool) -> bool:
-    """Return whether the field accepts a boolean in place of its map, as in `automatic_failover=False`."""
+def _words_for(field: FieldInfo, model: type[BaseModel]) -> list[str]:
+    """Return the values of the model's own fields that may replace its map, as in `client_auth="required"`."""
+    values = (value for inner in model.model_fields.values() for value in typing.get_args(inner.annotation))
+    return [value for value in values if isinstance(value, str) and _accepts(field, shorthand=value)]
+
+
+def _accepts(field: FieldInfo, *, shorthand: bool | str) -> bool:
+    """Return whether the field accepts a scalar in place of its map, as in `automatic_failover=False`."""
     try:
         TypeAdapter[Any](Annotated[field.annotation, *field.metadata, None]).validate_python(shorthand)
     except ValidationError:

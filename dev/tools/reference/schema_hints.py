@@ -120,6 +120,7 @@ SCHEMAS: Mapping[str, Schema] = {
     **{f"UserKeys.{field}": _strings(r"\S+") for field in ("read_write", "read_only", "write_only")},
     "UserChannels.patterns": _strings(r"\S+"),
     "Certificate.dns_names": {"type": "array", "items": {"type": "string", "pattern": r"^(\*\.)?[a-z0-9][a-z0-9.-]*$"}},
+    "ClientCa.key": {"type": "string", "maxLength": 253, "pattern": r"^[-._a-zA-Z0-9]+$"},
     "Networking.cluster_domain": {**_OBJECT_NAME, "maxLength": MAX_CLUSTER_DOMAIN},
     **{f"NetworkPolicyPeer.{key}": {"type": "object"} for key in ("pod_selector", "namespace_selector", "ip_block")},
     "ApiServerEgress.ports": {
@@ -202,6 +203,8 @@ WORDS_FOR_MAPPINGS: Mapping[str, Schema] = {
     "Instance.takeover": {"const": "never"},
     "Instance.automatic_failover": {"type": "boolean"},
     "Access.hostnames": {"type": "boolean"},
+    "Certificate.generate": {"type": "boolean"},
+    "Tls.client_auth": {"enum": ["none", "optional", "required"]},
     "Instance.persistence": {"const": False},
     "Sentinel.persistence": {"const": False},
 }

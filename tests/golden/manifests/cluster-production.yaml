@@ -43,7 +43,7 @@ data:
     replica-lazy-flush "no"
     save ""
     slot-migration-max-failover-repl-bytes "8388608"
-    tls-auth-clients "no"
+    tls-auth-clients "optional"
 
     # Reserved directives, which the topology, the probes and the Pod depend on.
     cluster-allow-replica-migration "no"
@@ -79,6 +79,13 @@ data:
        "reports"
       ],
       "rules": "%R~catalog:* +@read"
+     },
+     {
+      "name": "spiffe://example.org/web",
+      "enabled": true,
+      "nopass": false,
+      "keys": [],
+      "rules": "+get"
      }
     ]
   valkey.conf: |
@@ -414,7 +421,7 @@ spec:
                 path: tls.crt
               - key: tls.key
                 path: tls.key
-              secretName: catalog-tls
+              secretName: catalog-generated-tls
           - emptyDir: {}
             name: job-rclone
           - name: job-storage-ca
@@ -768,7 +775,7 @@ spec:
                 path: tls.crt
               - key: tls.key
                 path: tls.key
-              secretName: catalog-tls
+              secretName: catalog-generated-tls
           - emptyDir: {}
             name: job-rclone
           - name: job-storage-ca
@@ -1143,6 +1150,16 @@ spec:
         matchLabels:
           app.kubernetes.io/instance: catalog
           app.kubernetes.io/name: valkey
+    ports:
+    - port: 6379
+      protocol: TCP
+    - port: 9379
+      protocol: TCP
+    - port: 24589
+      protocol: TCP
+    - endPort: 65534
+      port: 1
+      protocol: TCP
   - ports:
     - port: 9121
       protocol: TCP
@@ -1405,7 +1422,7 @@ rules:
 - apiGroups:
   - ''
   resourceNames:
-  - catalog-tls
+  - catalog-generated-tls
   resources:
   - secrets
   verbs:
@@ -1649,7 +1666,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: f909852187aeeb87+191f6a13e30afc42
+        valkeyctl/revision: b589d642f3576eba+cd60383e6fcde46b
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1948,6 +1965,10 @@ spec:
           value: valkey
         - name: SPEC_MEMORY_LIMIT
           value: '4294967296'
+        - name: VALKEY_CLIENT_CAS
+          value: /etc/valkey-client-cas
+        - name: VALKEY_CERTIFICATE_USER
+          value: URI
         image: registry.example.com/docker-hub/library/python:3.15.2-slim
         livenessProbe:
           failureThreshold: 6
@@ -2009,6 +2030,9 @@ spec:
           readOnly: true
         - mountPath: /etc/valkey-tls
           name: tls
+          readOnly: true
+        - mountPath: /etc/valkey-client-cas
+          name: tls-client-cas
           readOnly: true
         - mountPath: /run/exporter
           name: exporter
@@ -2140,7 +2164,17 @@ spec:
             path: tls.crt
           - key: tls.key
             path: tls.key
-          secretName: catalog-tls
+          secretName: catalog-generated-tls
+      - name: tls-client-cas
+        projected:
+          defaultMode: 288
+          sources:
+          - configMap:
+              items:
+              - key: bundle.crt
+                path: 0.crt
+              name: spire-bundle
+              optional: true
       - emptyDir:
           medium: Memory
           sizeLimit: 1Mi

@@ -12,12 +12,16 @@ valkey:instances:
       requests: {cpu: "1", memory: 4Gi}
       limits: {memory: 4Gi}
     persistence: {size: 20Gi, storageClassName: fast, reclaimPolicy: Retain}
-    networking: {tls: {certificate: {secretName: catalog-tls}}}
+    networking:
+      tls:
+        certificate: {generate: {rotate: first, rotateCa: first}}
+        clientAuth: {mode: optional, certificateUser: URI, ca: [{configMapName: spire-bundle, key: bundle.crt}]}
     auth:
       passwordSecret: {name: catalog-credentials, key: valkey}
     users:
       - {name: default, commands: {deny: [flushall]}}
       - {name: reports, commands: {allow: ["@read"]}, keys: {readOnly: ["catalog:*"]}, connectionSecret: {}}
+      - {name: "spiffe://example.org/web", certificate: true, commands: {allow: [get]}}
     connectionSecret: {namespaces: [shop]}
     agent: {log: json}
     backup:

@@ -5,10 +5,11 @@ import subprocess
 from pathlib import Path
 
 from dev.local.toolchain.servers import cli
-from tests.dataplane.servers import binary
+from tests.dataplane.servers import NEWEST, binary
 from tests.integration.components.sentinel_pod import wait_until
 from tests.support.certificates import Authority
 from tests.support.core import each_version
+from valkeyctl.dataplane.auth.client_cas import restricted_bundle
 
 SCRIPT = Path(__file__).parents[3] / "components" / "valkey_components" / "scripts" / "sentinel_tls.sh"
 
@@ -49,3 +50,28 @@ def test_sentinel_restarts_only_for_a_certificate_with_client_authentication(ver
             wait_until(lambda: log.read_text().count("started") == 2, log.read_text)
         finally:
             script.terminate()
+
+
+def test_sentinel_trusts_the_clients_cas_as_the_servers_do(tmp_path: Path) -> None:
+    own, clients, log = Authority(tmp_path / "own"), Authority(tmp_path / "clients"), tmp_path / "log"
+    truncated = "\n".join(line for number, line in enumerate(clients.pem.splitlines()) if number != 3)
+    files = {f"tls/{name}": text for name, text in own.secret("sentinel").items()}
+    files |= {"cas/0.crt": truncated, "cas/1.crt": f"# Ours\n{clients.pem}".replace("\n", "\r\n"), "start": "exit 0"}
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    environment = {
+        "PATH": os.environ["PATH"],
+        "VALKEY_TLS": str(tmp_path / "tls"),
+        "VALKEY_CLIENT_CAS": str(tmp_path / "cas"),
+        "VALKEY_DATA": str(tmp_path),
+        "VALKEY_START": str(tmp_path / "start"),
+        "VALKEY_SERVER": str(binary(NEWEST)),
+        "VALKEY_CLI": str(cli(NEWEST)),
+        "VALKEY_POLL_S": "0.1",
+    }
+    with log.open("w") as output:
+        subprocess.run(["sh", str(SCRIPT)], env=environment, stdout=output, check=True, timeout=60)
+    assert "cas/0.crt" in log.read_text()
+    expected = own.pem + restricted_bundle(clients.pem, require_uri_host=False)
+    assert (tmp_path / "trusted.crt").read_text().split() == expected.split()

@@ -140,10 +140,20 @@ def test_only_a_new_cluster_that_relies_on_its_policy_is_stopped(
 ) -> None:
     program = declare_once(architecture, networking=networking)
     (resource,) = (*program.of("SlotAssignment"), *program.of("PrimaryAssignment"))
-    desired = Mock(relies_on_policy=resource.inputs.get("relies_on_policy"))
+    assert is_isolation_tested(monkeypatch, resource.inputs, formed=formed) is is_tested
+
+
+def is_isolation_tested(monkeypatch: pytest.MonkeyPatch, inputs: dict[str, Any], *, formed: bool) -> bool:
+    desired = Mock(relies_on_policy=inputs.get("relies_on_policy"), credentials=inputs["credentials"])
     monkeypatch.setattr(completion, "require_enforcement", required := Mock())
     completion.Completion(Mock(desired=desired), Mock(formed=formed)).verify_isolation()
-    assert required.called is is_tested
+    return required.called
+
+
+def test_every_update_with_client_certificates_tests_the_policy(monkeypatch: pytest.MonkeyPatch) -> None:
+    tls = {"certificate": {"generate": True}, "clientAuth": "optional"}
+    (resource,) = declare_once("cluster", networking={"tls": tls}).of("SlotAssignment")
+    assert is_isolation_tested(monkeypatch, resource.inputs, formed=True)
 
 
 def test_members_stay_connected_if_the_plugin_ignores_port_ranges() -> None:

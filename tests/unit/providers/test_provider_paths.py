@@ -19,6 +19,7 @@ PROVIDERS = {
     "pulumi-python:dynamic/valkey:PodCode": "valkeyctl.providers.code.PodCodeProvider",
     "pulumi-python:dynamic/valkey:PrimaryAssignment": "valkeyctl.providers.assignment.PrimaryAssignmentProvider",
     "pulumi-python:dynamic/valkey:IssuedCertificate": "valkeyctl.providers.certificate.IssuedCertificateProvider",
+    "pulumi-python:dynamic/valkey:GeneratedCertificate": "valkeyctl.providers.certificate.GeneratedCertificateProvider",
     "pulumi-python:dynamic/valkey:Namespace": "valkeyctl.providers.namespace.NamespaceProvider",
     "pulumi-python:dynamic/valkey:Password": "valkeyctl.providers.password.PasswordProvider",
     "pulumi-python:dynamic/valkey:Preflight": "valkeyctl.providers.preflight.PreflightProvider",

@@ -69,7 +69,7 @@ REQUIRED += ("path", "bucket", "account", "container", "file", "host", "source",
 #: Keys that have one of those names, but a default.
 OPTIONAL = ("/$defs/UserPasswords.name", "/$defs/BootstrapBackup.name", "/$defs/Pvc.path", "/$defs/S3.path")
 OPTIONAL += ("/$defs/Bootstrap.source", "/$defs/Azure.path", "/$defs/Gcs.path", "/$defs/Pvc.size")
-OPTIONAL += ("/$defs/BackupVerification.schedule", "/$defs/Source.host")
+OPTIONAL += ("/$defs/BackupVerification.schedule", "/$defs/Source.host", "/$defs/User.certificate")
 
 
 def valid(instance: Any) -> bool:
@@ -80,7 +80,9 @@ def keys(schema: Any, path: str = "") -> Iterator[tuple[str, dict[str, Any], boo
     """Yield the path, the definition and the required flag of every key in the schema."""
     if isinstance(schema, dict):
         for name, value in (schema.get("properties") or {}).items():
-            required = name in REQUIRED and f"{path}.{name}" not in OPTIONAL
+            required = (
+                name in REQUIRED or f"{path}.{name}" == "/$defs/ClientAuth.mode"
+            ) and f"{path}.{name}" not in OPTIONAL
             yield f"{path}.{name}", value, required or name in (schema.get("required") or [])
         for name, value in schema.items():
             yield from keys(value, f"{path}/{name}")

@@ -4,21 +4,24 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from valkeyctl.agent.env import SOCKET, Environment
+from valkeyctl.agent.env import CERTIFICATE_USER_VARIABLE, CLIENT_CAS_VARIABLE, SOCKET, Environment
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import TLS_VOLUME, service_host
-from valkeyctl.operations.inputs.instance import TlsInputs
+from valkeyctl.operations.inputs.instance import ClientCaInputs, GeneratedInputs, TlsInputs
 
-from ...args.networking import ClientAuth, Networking
+from ...args.networking import Networking
+from ...args.networking.tls import MAX_COMMON_NAME, ClientAuthMode, ClientCa, Tls
 
 if TYPE_CHECKING:
-    from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
+    from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict, VolumeProjectionArgsDict
 
 #: Mount path of the certificates, which is the same in every container.
 TLS_DIR = "/etc/valkey-tls"
 #: The variable that enables TLS in the scripts and the agent, and gives them the path of the certificates.
 ENVIRONMENT = {"VALKEY_TLS": TLS_DIR}
 MOUNT: VolumeMountArgsDict = {"name": TLS_VOLUME, "mount_path": TLS_DIR, "read_only": True}
+_CLIENT_CAS_VOLUME = "tls-client-cas"
+_CLIENT_CAS_DIR = "/etc/valkey-client-cas"
 
 
 @dataclass(frozen=True)
@@ -54,6 +57,43 @@ def volume(secret: str) -> VolumeArgsDict:
     }
 
 
+def client_auth_variables(tls: Tls | None, *, logs_in: bool) -> dict[str, str]:
+    """Return the variables for `clientAuth` of the container that writes the settings. Sentinels log nobody in."""
+    values: dict[str, str] = {}
+    if tls and tls.client_auth.ca:
+        values[CLIENT_CAS_VARIABLE] = _CLIENT_CAS_DIR
+    if tls and tls.client_auth.certificate_user and logs_in:
+        values[CERTIFICATE_USER_VARIABLE] = tls.client_auth.certificate_user
+    return values
+
+
+def client_ca_mounts(tls: Tls | None) -> list[VolumeMountArgsDict]:
+    """Return the mount of `client_ca_volumes`, if there is one."""
+    if tls is None or not tls.client_auth.ca:
+        return []
+    return [{"name": _CLIENT_CAS_VOLUME, "mount_path": _CLIENT_CAS_DIR, "read_only": True}]
+
+
+def client_ca_volumes(tls: Tls | None) -> list[VolumeArgsDict]:
+    """Return the volume with the file `<index>.crt` for each entry of `clientAuth.ca`, if there are any."""
+    if tls is None or not tls.client_auth.ca:
+        return []
+    sources = [_projection(_client_ca(entry), f"{index}.crt") for index, entry in enumerate(tls.client_auth.ca)]
+    return [{"name": _CLIENT_CAS_VOLUME, "projected": {"sources": sources, "default_mode": 0o440}}]
+
+
+def _projection(source: ClientCaInputs, path: str) -> VolumeProjectionArgsDict:
+    # Optional, so that a deleted source locks out its clients, but keeps no server from starting.
+    reference: Any = {"name": source.name, "items": [{"key": source.key, "path": path}], "optional": True}
+    return {"secret": reference} if source.kind == "Secret" else {"config_map": reference}
+
+
+def _client_ca(entry: ClientCa) -> ClientCaInputs:
+    if entry.secret_name is not None:
+        return ClientCaInputs("Secret", entry.secret_name, entry.key)
+    return ClientCaInputs("ConfigMap", str(entry.config_map_name), entry.key)
+
+
 def listener_directives(port: int) -> dict[str, str]:
     """Return the directives that make a server or Sentinel accept only TLS on `port`, and use TLS for replication."""
     return {
@@ -66,9 +106,9 @@ def listener_directives(port: int) -> dict[str, str]:
     }
 
 
-def client_auth_directive(client_auth: ClientAuth) -> dict[str, str]:
+def client_auth_directive(mode: ClientAuthMode) -> dict[str, str]:
     """Return the directive that makes a server or Sentinel request or require client certificates."""
-    return {"tls-auth-clients": {"none": "no", "optional": "optional", "required": "yes"}[client_auth]}
+    return {"tls-auth-clients": {"none": "no", "optional": "optional", "required": "yes"}[mode]}
 
 
 def server_directives(port: int, *, cluster: bool) -> dict[str, str]:
@@ -93,11 +133,21 @@ def preflight_input(networking: Networking, owner: str, names: CertificateNames)
         members=tuple(names.members),
         services=tuple(names.services),
         external=(*names.external, *(certificate.dns_names or ())),
+        generated=_generated_input(networking.tls),
+        client_cas=tuple(map(_client_ca, networking.tls.client_auth.ca)) or None,
     )
 
 
-#: The upper bound of a common name in RFC 5280.
-_MAX_COMMON_NAME = 64
+def _generated_input(tls: Tls) -> GeneratedInputs | None:
+    generate = tls.certificate.generate
+    if generate is None:
+        return None
+    return GeneratedInputs(
+        rotate=generate.rotate,
+        rotate_ca=generate.rotate_ca,
+        overlap_s=generate.overlap_s,
+        certificate_user=tls.client_auth.certificate_user or "",
+    )
 
 
 def certificate_spec(tls: TlsInputs, namespace: str, metadata: Mapping[str, Any]) -> dict[str, Any]:
@@ -112,7 +162,7 @@ def certificate_spec(tls: TlsInputs, namespace: str, metadata: Mapping[str, Any]
         "secretTemplate": metadata,
         "issuerRef": tls.issuer,
         # Some issuers, such as Vault, require a common name by default.
-        **({"commonName": hosts[0]} if len(hosts[0]) <= _MAX_COMMON_NAME else {}),
+        **({"commonName": hosts[0]} if len(hosts[0]) <= MAX_COMMON_NAME else {}),
         "dnsNames": list(dict.fromkeys([*hosts, *tls.external])),
         # Members and Sentinels present the same certificate as clients of each other.
         "usages": ["digital signature", "key encipherment", "server auth", "client auth"],

@@ -326,6 +326,7 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
             {"name": "PASSWORD_KEY", "value": pod.password.key},
             # A literal, so that the agent can tell when admission has changed the container's limit.
             {"name": MEMORY_LIMIT_VARIABLE, "value": str(limit or "")},
+            *variables(tls.client_auth_variables(args.tls, logs_in=True)),
         ],
         "ports": [
             {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},
@@ -345,6 +346,7 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
             {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
             {"name": _API_VOLUME, "mount_path": TOKEN_DIR, "read_only": True},
             *([tls.MOUNT] if args.tls else []),
+            *tls.client_ca_mounts(args.tls),
             *pod.agent_mounts,
         ],
     }
@@ -416,6 +418,7 @@ def _agent_get(path: str) -> ProbeArgsDict:
 def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
     instance = pod.identity.instance
     certificates = [tls.volume(pod.spec.tls.secret_of(instance))] if pod.spec.tls else []
+    certificates += tls.client_ca_volumes(pod.spec.tls)
     volumes: list[VolumeArgsDict] = [
         {"name": "config", "config_map": {"name": config_name(instance)}},
         {

@@ -9,7 +9,7 @@ import re
 import threading
 from collections.abc import Mapping
 
-from valkeyctl.agent.config import acl
+from valkeyctl.agent.config import acl, trust
 from valkeyctl.agent.config.hash_seed import seed_settings
 from valkeyctl.agent.config.overrides import initial_override_lines
 from valkeyctl.agent.env import SOCKET, Environment
@@ -67,6 +67,7 @@ def write(environment: Environment, *, starting: bool = False) -> None:
             if starting and load_aof:
                 acl.begin_replay(environment)
             acl.write_acl_file(environment)
+            trust.write_trusted_cas(environment)  # `ConfigSync` reports an unusable source.
             replace_file(environment.run / SERVER_FILE, text.encode())
         except FileNotFoundError as error:
             raise RenderError(f"a file is missing: {error.filename}") from error
@@ -156,6 +157,7 @@ def _pod_lines(environment: Environment, replication_auth: Mapping[str, bytes]) 
         f'primaryuser "{replication_auth["primaryuser"].decode()}"',
         f'primaryauth "{escaped}"',
         *_topology_lines(environment),
+        *(directive(name, value) for name, value in trust.client_auth_settings(environment).items()),
         # These override the directives that announce the Pod's DNS name.
         *read_text(environment.run / ANNOUNCE_FILE).splitlines(),
         *(directive(name, value) for name, value in zone_settings(environment).items()),

@@ -30,6 +30,7 @@ from valkeyctl.agent.config.live import (
 )
 from valkeyctl.agent.config.overrides import OverrideSync
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
+from valkeyctl.agent.config.trust import write_trusted_cas
 from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.config.watches import Watches
 from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig
@@ -125,6 +126,7 @@ class ConfigSync:
         self._users = UserSync(local, self._events, self._changed)
         self._connection_secrets = ConnectionSecretSync(local)
         self._certificates = CertificateReloader(self._environment.host)
+        self._client_ca_problems: list[str] = []
         self._tried: dict[str, str] | None = None
         self._tried_at = float("-inf")
         self._memory_limit = self._environment.spec_memory_limit  # In the Pod's template, or from its last resize.
@@ -373,6 +375,11 @@ class ConfigSync:
             self._log.warning(SOURCE, f"cannot set the server's zone: {error}")
 
     def _reload_certificates(self, link: ServerConnection) -> None:
+        problems = write_trusted_cas(self._environment)
+        for problem in problems:
+            if problem not in self._client_ca_problems:
+                self._report_refusal(problem)
+        self._client_ca_problems = problems
         try:
             if self._certificates.reload_if_changed(link):
                 self._log.info(SOURCE, "reloaded the changed TLS certificates")

@@ -1,4 +1,4 @@
-"""The agents' test of whether the network plugin enforces the NetworkPolicy of a cluster without TLS (ADR 9).
+"""The agents' test of whether the network plugin enforces the NetworkPolicy of a cluster (ADR 9).
 
 Each agent listens on a port that the policy opens to nobody, and on request tries to reach that port of another member.
 The request names no address, and the result has no secret, so it needs no signature.

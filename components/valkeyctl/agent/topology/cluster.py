@@ -91,7 +91,7 @@ class ClusterAgent:
             PromotionRecorder(local, bus_silence_s).on_poll,
         ]
         # It listens before the peer API does, or a peer would take the refused connection for an enforced policy.
-        self._closed_port = None if environment.tls else enforcement.closed_port_server(environment, log)
+        self._closed_port = enforcement.closed_port_server(environment, log)
         # Seed the peer addresses from the previous server's nodes.conf.
         self.peers.update_from_node_table(local.files.node_table())
 

@@ -205,7 +205,7 @@ def _covers(pattern: str, name: str) -> bool:
     return pattern.lower() == name or (first == "*" and rest == name.partition(".")[2])
 
 
-_PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
+PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
 _VERSION_TAG = 0xA0
 _UTC_TIME_TAG = 0x17
 
@@ -223,18 +223,18 @@ def validity_periods(pem: str) -> list[Validity]:
     The `ssl` module reports them only after a successful handshake, and so not for an expired certificate. The layout
     is that of RFC 5280, section 4.1.
     """
-    return [_validity(base64.b64decode(body)) for body in _PEM_CERTIFICATE.findall(pem)]
+    return [_validity(base64.b64decode(body)) for body in PEM_CERTIFICATE.findall(pem)]
 
 
 def _validity(der: bytes) -> Validity:
-    (_, certificate), *_ = _der_values(der)
-    (_, signed), *_ = _der_values(certificate)
-    _serial, _algorithm, _issuer, validity, *_ = (value for tag, value in _der_values(signed) if tag != _VERSION_TAG)
-    not_before, not_after = (_der_time(tag, value) for tag, value in _der_values(validity))
+    (_, certificate), *_ = der_values(der)
+    (_, signed), *_ = der_values(certificate)
+    _serial, _algorithm, _issuer, validity, *_ = (value for tag, value in der_values(signed) if tag != _VERSION_TAG)
+    not_before, not_after = (_der_time(tag, value) for tag, value in der_values(validity))
     return Validity(not_before, not_after)
 
 
-def _der_values(der: bytes) -> Iterator[tuple[int, bytes]]:
+def der_values(der: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and contents of consecutive DER values."""
     while len(der) >= 2:
         start = 2 + (der[1] & 0x7F if der[1] & 0x80 else 0)

@@ -54,7 +54,7 @@ RESERVED: tuple[tuple[str, str], ...] = (
     # Authentication and ACL.
     ("requirepass primaryauth primaryuser", "passwords do not belong in the stack config; use `auth.passwordSecret`"),
     ("aclfile user", "the agents write the ACL file; use `users`"),
-    ("tls-auth-clients-user", "a client certificate could then authenticate as a system user"),
+    ("tls-auth-clients-user", "use `networking.tls.clientAuth.certificateUser`"),
     ("rename-command", "probes and `pulumi up` use the standard command names; deny the command in `users` instead"),
     (
         "enable-debug-command enable-module-command enable-protected-configs",

@@ -65,6 +65,7 @@ class ConnectionSecretSpec:
         namespaces: The namespaces that get a copy, in addition to the instance's.
         password_secret: The Secret with the user's passwords, or None if the user has none.
         password_keys: The keys in `password_secret`. The first one that has a password applies.
+        certificate: True if the Secret has a generated client certificate.
     """
 
     name: str
@@ -72,6 +73,7 @@ class ConnectionSecretSpec:
     namespaces: tuple[str, ...] = ()
     password_secret: str | None = None
     password_keys: tuple[str, ...] = ()
+    certificate: bool | None = None
 
     def locations(self, namespace: str) -> tuple[str, ...]:
         """Return all namespaces that have the Secret, starting with the instance's `namespace`."""

@@ -51,8 +51,12 @@ class Completion:
         context.canary.record_completed(self._desired.members)
 
     def verify_isolation(self) -> None:
-        """Stop a new cluster whose bus is open to every Pod, before applications get its connection Secrets."""
-        if self._desired.relies_on_policy and not self._context.formed:
+        """Stop a new cluster whose bus is open to every Pod, before applications get its connection Secrets.
+
+        With TLS, the bus is open only to the holders of client certificates, which any update may introduce.
+        """
+        has_tls = bool((self._desired.credentials or {}).get("tls"))
+        if self._desired.relies_on_policy and (has_tls or not self._context.formed):
             require_enforcement(self._updater.session.discovery, self._context)
 
     def record_release(self) -> str:

@@ -56,6 +56,7 @@ from valkeyctl.operations.plan.model import (
 from valkeyctl.operations.plan.rollout_model import rollout_pods
 from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.steps.auth import secret_distribution, secret_switch
+from valkeyctl.operations.steps.certificates.issuer import cover_load_balancers
 from valkeyctl.operations.steps.data_loss import report_new_losses
 from valkeyctl.operations.steps.manual_changes import disown_template_defaults
 from valkeyctl.operations.steps.memory.eviction import prepare_lower_limit
@@ -103,6 +104,7 @@ def update(
     api = kube_client(desired.ref, retry_s=API_RETRY_S)
     # Wait before taking the Lease, so that the agents keep repairing the instance meanwhile.
     topology = await_external_addresses(topology, api, engine, deadline)
+    cover_load_balancers(topology.desired, api, engine)
     with (
         _lock_instance(desired, api, engine, deadline, formed=formed) as context,
         using_consent(desired, context.previous, api),

@@ -28,7 +28,7 @@ from valkeyctl.operations.check import (
     retention,
     temporary_replicas,
 )
-from valkeyctl.operations.check.network import restricted_ingress, sentinel_tls, tls
+from valkeyctl.operations.check.network import client_auth, restricted_ingress, sentinel_tls, tls
 from valkeyctl.operations.check.persistence import deleted_claims, retained_data, storage, volumes
 from valkeyctl.operations.inputs.change import Change
 from valkeyctl.operations.inputs.session import reading_once
@@ -76,6 +76,7 @@ IDENTITY_CHECKS = (
     Check(immutable.refuse_kubernetes_cluster_change, CHECK),
     Check(neighbors.check_selectors, CHECK),
     Check(tls.refuse_issuer_change, CHECK),
+    Check(client_auth.refuse_ca_change, CHECK),
 )
 #: The checks that the change is safe. They depend on whether it has a downtime.
 SAFETY_CHECKS = (
@@ -101,6 +102,8 @@ SAFETY_CHECKS = (
     Check(memory.check_lower_memory, CHECK, needs_servers=True),
     Check(retention.refuse_shorter_retention, CHECK, needs_servers=True),
     Check(tls.check_own_certificate, CHECK | CREATE | UPDATE),
+    Check(client_auth.check_client_cas, CHECK | CREATE | UPDATE),
+    Check(client_auth.refuse_valid_certificates, CHECK, needs_servers=True),
     Check(sentinel_tls.check_sentinel_tls, CHECK),
     Check(secret_switch.check, CHECK | CREATE | UPDATE, needs_servers=True),
     Check(checks.check_user_secrets, CHECK | CREATE | UPDATE),

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
-from valkeyctl.kube.labels import INSTANCE_LABEL, selector
+from valkeyctl.kube.labels import INSTANCE_LABEL, generated_certificate_name, selector
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.state import NODE_LOST, pod_state_of
 from valkeyctl.kube.records.desired_state import DesiredState
@@ -115,6 +115,8 @@ def find_conflict(new: PreflightInputs, pods: ExistingPods) -> Conflict | None:
 def _untrusted_ca(new: PreflightInputs, old_secret: str, secret: str) -> Conflict | None:
     """Compare two certificate Secrets. Other checks report a missing one."""
     change = f"switch to the certificate in Secret '{secret}'"
+    if generated_certificate_name(new.instance) in (old_secret, secret):
+        return Conflict(change, CONFIG_PATH, "a generated certificate shares its CA with no other source")
     try:
         desired = read_certificates(new.api, new.namespace, secret)
     except SecretMissingError:

@@ -68,6 +68,6 @@ def check_obstacles(change: Change) -> None:
     # The PVC of a replica that this update removes is not stale.
     names = {claim_name(pod_name(new.instance, member)) for member in members} - {claim.name for claim in old.claims}
     refuse_retained_claims(names, claims, new.namespace)
-    if new.tls and not new.tls.issuer:
+    if new.tls and new.tls.is_provided:
         hosts = tuple(name.replace("-0.", "-1.", 1) for name in new.tls.members)
         check_certificates(change, replace(new.tls, members=hosts, services=()))

@@ -33,6 +33,37 @@ class PodTemplate(NamedTuple):
         return f"{self.key}.{name}" if self.key else name
 
 
+@dataclass(frozen=True, kw_only=True)
+class GeneratedInputs:
+    """The settings of a generated certificate.
+
+    Attributes:
+        rotate: The token that replaces the certificates. `rotate_ca` also replaces the CA.
+        overlap_s: Seconds for which the client certificates of a replaced CA stay valid.
+        shared_sentinels: The set of Sentinels whose CA signs the certificates, or None if the instance has its own.
+        certificate_user: The field by which a certificate logs in: `CN`, `URI` or "".
+        certificate_users: The users that log in by it.
+        clients: The connection Secrets that get a certificate, each with the user as whom it logs in, or "".
+    """
+
+    rotate: str | None = None
+    rotate_ca: str | None = None
+    overlap_s: int = 0
+    shared_sentinels: str | None = None
+    certificate_user: str = ""
+    certificate_users: tuple[str, ...] = ()
+    clients: Mapping[str, str] = field(default_factory=dict[str, str])
+
+
+@dataclass(frozen=True)
+class ClientCaInputs:
+    """The key of a Secret or a ConfigMap that has CAs of clients."""
+
+    kind: str
+    name: str
+    key: str
+
+
 @dataclass(frozen=True)
 class TlsInputs:
     """The certificate of an instance or a set of Sentinels.
@@ -42,6 +73,8 @@ class TlsInputs:
         members: The host names that it must cover, without the namespace and `cluster_domain`.
         services: The host names that clients may use, in the same form.
         external: The complete names for clients outside Kubernetes.
+        generated: The settings with which `pulumi up` generates it, if it does.
+        client_cas: The further CAs that are trusted for clients, if any.
     """
 
     secret_name: str = field(metadata={JSON_KEY: "secretName"})
@@ -50,6 +83,13 @@ class TlsInputs:
     members: tuple[str, ...] = ()
     services: tuple[str, ...] = ()
     external: tuple[str, ...] = ()
+    generated: GeneratedInputs | None = None
+    client_cas: tuple[ClientCaInputs, ...] | None = None
+
+    @property
+    def is_provided(self) -> bool:
+        """Whether the user maintains the Secret. Otherwise the update adds any missing names after `Preflight`."""
+        return self.issuer is None and self.generated is None
 
 
 @dataclass(frozen=True)

@@ -36,6 +36,7 @@ from valkeyctl.operations.plan.rollout_model import rollout_pods
 from valkeyctl.operations.report.waits import describe_waits
 from valkeyctl.operations.steps.auth.secret_distribution import describe_drift
 from valkeyctl.operations.steps.bootstrap.follow_preview import describe_removal
+from valkeyctl.operations.steps.certificates.issuer import describe_uncovered
 from valkeyctl.operations.steps.pods.prefetch import observation_reads
 from valkeyctl.operations.steps.scale_in.replicas import departing_members
 from valkeyctl.operations.steps.updater import DriftObservation, DriftQuery, Topology, health_outputs
@@ -100,6 +101,7 @@ def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
             observation = _compare_paused(topology, api) if is_paused else _compare_running(topology, status, query)
             stray = _describe_stray_endpoints(topology.desired, api)
             overrides = _describe_overrides(topology.desired, api)
+            uncovered = describe_uncovered(topology.desired, api)
             successor = read_successor(api, ref.namespace, ref.instance)
     except ValkeyctlError as error:
         # All other outputs keep their last known values.
@@ -117,7 +119,7 @@ def _compare(topology: Topology, query: DriftQuery) -> DriftObservation:
         withdrawal = describe_removal(topology.desired, status.incomplete_bootstrap, status.following)
         lines = (*observation.promotion.splitlines(), withdrawal)
         observation = replace(observation, promotion="\n".join(lines))
-    if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
+    if not query.spec_changed and (stale := [*describe_drift(topology.desired, api), *uncovered]):
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
     if stray:
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *stray))

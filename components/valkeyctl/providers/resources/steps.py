@@ -16,6 +16,18 @@ class IssuedCertificate(InstanceResource, module="valkey", name="IssuedCertifica
     shared_keys = ("architecture", "tls", "timeout_s", "allow_downtime")
 
 
+class GeneratedCertificate(InstanceResource, module="valkey", name="GeneratedCertificate"):
+    """A generated CA and its certificates, in two Secrets with the input `labels`. The workloads depend on it.
+
+    No key enters Pulumi's state.
+
+    `GeneratedCertificateProvider` in `valkeyctl/providers/certificate.py` implements it.
+    """
+
+    provider_reference = ProviderReference("certificate:GeneratedCertificateProvider")
+    shared_keys = ("owner", "architecture", "tls")
+
+
 class BackupDestination(InstanceResource, module="valkey", name="BackupDestination"):
     """A test that a Job can use the backup destination. It depends on the backup CronJob.
 

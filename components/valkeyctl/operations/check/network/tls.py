@@ -34,8 +34,8 @@ class CertificateNotIssuedError(ValkeyctlError):
 
 
 def check_own_certificate(change: Change) -> None:
-    """Run `check_certificates`, except for a certificate from an issuer, which `IssuedCertificate` checks."""
-    if change.new.tls and not change.new.tls.issuer:
+    """Run `check_certificates` for a Secret that the user provides. The others have a resource of their own."""
+    if change.new.tls and change.new.tls.is_provided:
         check_certificates(change, change.new.tls)
 
 

@@ -226,7 +226,10 @@ def _addresses(desired: AssignmentInputs, spec: ConnectionSecretSpec) -> Mapping
     endpoints = endpoint_outputs(desired)["endpoints"]
     host = endpoints["host"]
     port = endpoints["port"]
-    values = {"type": BINDING_TYPE, "provider": "valkey", "host": host, "port": str(port), "username": spec.user}
+    values = {"type": BINDING_TYPE, "provider": "valkey", "host": host, "port": str(port)}
+    # With a user name, some clients send `AUTH`, which fails for a user that logs in by certificate.
+    if spec.password_secret or not spec.certificate:
+        values["username"] = spec.user
     values["ssl"] = "true" if (desired.credentials or {}).get("tls") else "false"
     if not isinstance(desired, GroupInputs):
         values["cluster.nodes"] = f"{host}:{port}"

@@ -21,6 +21,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.selectors import selects
 from valkeyctl.kube.pods.workloads import name_of
 from valkeyctl.kube.records.serialization import decode
+from valkeyctl.kube.secrets import mounted_certificates
 from valkeyctl.operations.steps.pods.agents import agent_runs, request_agent
 
 NETWORK_POLICY_ENFORCED = "NetworkPolicyEnforced"
@@ -31,11 +32,12 @@ _MAX_AGENTS = 2
 #: Repeats of a test without a result. The agents of a new cluster learn their peers' addresses within seconds.
 _MAX_INCONCLUSIVE = 30
 _RISK = "any Pod can join the cluster and claim its slots, because the cluster bus has no password"
+_RISK_WITH_TLS = "any client with a certificate can join the cluster and claim its slots"
 _GUIDE = "docs/how-to/restrict-traffic.md#enforcement"
 
 
 def require_enforcement(discovery: MemberDiscovery, operation: Operation) -> None:
-    """Stop the first update of a cluster without TLS if its NetworkPolicy has no effect. Read-only.
+    """Stop the update of a cluster whose bus relies on a NetworkPolicy that has no effect. Read-only.
 
     Returns at the first blocked connection, so it waits only while the plugin admits everything. It only warns if the
     test is not possible. Raises BlockedError, KubeError, or the errors of `operation`.
@@ -47,7 +49,7 @@ def require_enforcement(discovery: MemberDiscovery, operation: Operation) -> Non
         if result is Enforcement.ENFORCED:
             return
         if result is Enforcement.NOT_ENFORCED:
-            raise _not_enforced(discovery.instance)
+            raise _not_enforced(discovery.instance, has_tls=_has_tls(pods))
         obstacle = "no agent returned a result"
     operation.warn(f"cannot test whether the network plugin protects the cluster bus: {obstacle}. See {_GUIDE}")
 
@@ -57,13 +59,18 @@ def enforcement_conditions(discovery: MemberDiscovery) -> list[Condition]:
     with suppress(KubeError):
         pods = _running_pods(discovery)
         if not _obstacle(discovery, pods) and _request_test(discovery, pods) is Enforcement.NOT_ENFORCED:
-            message = f"the network plugin does not enforce the NetworkPolicy, so {_RISK}. See {_GUIDE}"
+            risk = _RISK_WITH_TLS if _has_tls(pods) else _RISK
+            message = f"the network plugin does not enforce the NetworkPolicy, so {risk}. See {_GUIDE}"
             return [Condition(NETWORK_POLICY_ENFORCED, Status.FALSE, Enforcement.NOT_ENFORCED.value, message)]
     return []
 
 
 def _running_pods(discovery: MemberDiscovery) -> list[Object]:
     return [pod for pod in discovery.pods() if agent_runs(pod) and not terminating(pod)]
+
+
+def _has_tls(pods: Sequence[Object]) -> bool:
+    return any(map(mounted_certificates, pods))
 
 
 def _obstacle(discovery: MemberDiscovery, pods: Sequence[Object]) -> str:
@@ -107,13 +114,19 @@ def _request_test(discovery: MemberDiscovery, pods: Sequence[Object]) -> Enforce
     return result
 
 
-def _not_enforced(instance: str) -> BlockedError:
+def _not_enforced(instance: str, *, has_tls: bool) -> BlockedError:
+    if has_tls:
+        alternative = "remove `networking.tls.clientAuth`, and give the users passwords."
+    else:
+        alternative = (
+            "remove the instance for one `pulumi up`, and add it again with `networking.tls`, with which the bus "
+            "requires a certificate. To accept the risk, set `networking.policy: {enabled: false}`."
+        )
     return BlockedError(
-        f"the network plugin does not enforce NetworkPolicy, so {_RISK}",
+        f"the network plugin does not enforce NetworkPolicy, so {_RISK_WITH_TLS if has_tls else _RISK}",
         where=instance,
         cause=f"{enforcement.SETTLE_S:.0f} s after a member's start, its port {CLOSED_PORT} accepts connections that "
         f"NetworkPolicy {instance} denies",
         remedy="Enable NetworkPolicy in the network plugin (docs/platforms.md), and run `pulumi up` again. "
-        "Alternatively, remove the instance for one `pulumi up`, and add it again with `networking.tls`, with which "
-        "the bus requires a certificate. To accept the risk, set `networking.policy: {enabled: false}`.",
+        f"Alternatively, {alternative}",
     )

@@ -2,94 +2,15 @@
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 
 from pydantic import AfterValidator, Field
 
-from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
-
-from ..names import certificate_name, object_name_problem
-from .access import Access
-from .deferred import Plain
-from .validation import Model, ObjectName, Port, Problem, fail
-
-
-def _dns_name(value: str) -> str:
-    if object_name_problem(value.removeprefix("*.")):
-        fail("must be a lowercase DNS name, such as cache.example.com or *.cache.example.com")
-    return value
-
-
-class IssuerReference(Model):
-    """A reference to a cert-manager issuer."""
-
-    name: ObjectName = Field(
-        description="Name of the issuer. An `Issuer` must be in the instance's namespace.", examples=["internal-ca"]
-    )
-    kind: str = Field(
-        default="Issuer",
-        description="`Issuer`, `ClusterIssuer`, or the kind of an external issuer.",
-        examples=["ClusterIssuer"],
-    )
-    group: ObjectName = Field(
-        default="cert-manager.io", description="API group of the issuer.", examples=["cert-manager.io"]
-    )
-
-    def _problems(self) -> Iterator[Problem]:
-        if self.group == "cert-manager.io" and self.kind not in ("Issuer", "ClusterIssuer"):
-            reason = "must be Issuer or ClusterIssuer; for an external issuer, also set group"
-            yield Problem(("kind",), self.kind, reason)
-
-
-class Certificate(Model):
-    """Source of the certificate that servers and Sentinels present: an existing Secret, or cert-manager."""
-
-    secret_name: ObjectName | None = Field(
-        default=None,
-        description=f"Name of a Secret in the instance's namespace with `{CERT_FILE}`, `{KEY_FILE}` and `{CA_FILE}`. "
-        "The certificate must allow server and client authentication, and cover the DNS names of the Pods and "
-        "Services. Running servers reload a renewed certificate. Mutually exclusive with `issuerRef`.",
-        examples=["sessions-tls"],
-    )
-    issuer_ref: Plain[IssuerReference | None] = Field(
-        default=None,
-        description="Creates a cert-manager Certificate from this issuer with all DNS names of the instance, and "
-        f"waits for its Secret, `<instance>-cert`. The issuer must provide `{CA_FILE}`. Can be changed only while the "
-        "instance is paused.",
-        examples=[{"name": "internal-ca", "kind": "ClusterIssuer"}],
-    )
-    dns_names: Sequence[Annotated[str, AfterValidator(_dns_name)]] | None = Field(
-        default=None,
-        description="Additional DNS names for the certificate that `issuerRef` requests.",
-        examples=[["sessions.example.com"]],
-    )
-
-    def _problems(self) -> Iterator[Problem]:
-        if self.secret_name is None and self.issuer_ref is None:
-            fail("requires secretName, or issuerRef for cert-manager")
-        if self.secret_name is not None and self.issuer_ref is not None:
-            fail("secretName and issuerRef are mutually exclusive; remove one, or set it to null if it is a default")
-        if self.dns_names and self.issuer_ref is None:
-            yield Problem(("dnsNames",), self.dns_names, "requires issuerRef")
-
-
-ClientAuth = Literal["none", "optional", "required"]
-
-
-class Tls(Model):
-    """TLS settings. They apply to all connections: clients, replication, the cluster bus and Sentinels."""
-
-    certificate: Certificate = Field(description="Source of the certificate.")
-    client_auth: ClientAuth = Field(
-        default="none",
-        description=f"Whether servers and Sentinels request a client certificate that is signed by a CA in `{CA_FILE}`"
-        ". `optional` verifies one if it is presented. Clients need a password in any case. A change applies to new "
-        "connections, and restarts only the Sentinels.",
-    )
-
-    def secret_of(self, owner: str) -> str:
-        """Return the name of the Secret with the certificate of the instance or set of Sentinels named `owner`."""
-        return certificate_name(owner) if self.certificate.issuer_ref else str(self.certificate.secret_name)
+from ...names import object_name_problem
+from ..access import Access
+from ..deferred import Plain
+from ..validation import Model, Port, Problem, fail
+from .tls import Tls
 
 
 class NetworkPolicyPeer(Model):
@@ -196,8 +117,8 @@ class Networking(Model):
 
     tls: Tls | None = Field(
         default=None,
-        description="Makes servers and Sentinels accept only TLS. If omitted, traffic is not encrypted. Adding or "
-        "removing it on a running instance requires `allowDowntime`.",
+        description="Makes servers and Sentinels accept only TLS. Adding or removing it on a running instance "
+        "requires `allowDowntime`.",
     )
     policy: NetworkPolicy = Field(
         default=NetworkPolicy(),
@@ -226,5 +147,15 @@ class Networking(Model):
 
     @property
     def relies_on_policy(self) -> bool:
-        """Whether the NetworkPolicy is the only protection of a cluster bus, which with TLS requires a certificate."""
-        return self.policy.enabled and self.tls is None
+        """Whether the NetworkPolicy is the only protection of a cluster bus from clients."""
+        return self.policy.enabled and (self.tls is None or self.tls.opens_bus_to_clients)
+
+
+def bus_problems(networking: Networking) -> Iterator[Problem]:
+    """Yield a problem if nothing would keep the holder of a client certificate from the bus of a cluster."""
+    if networking.tls and networking.tls.opens_bus_to_clients and not networking.policy.enabled:
+        reason = (
+            "would let any client with a certificate join the cluster, because the cluster bus trusts the same CAs; "
+            "remove it, or remove networking.tls.clientAuth"
+        )
+        yield Problem(("networking", "policy", "enabled"), networking.policy.enabled, reason)
