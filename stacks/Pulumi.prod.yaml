@@ -10,10 +10,9 @@
 #      docker buildx imagetools inspect python:3.15.2-slim --format '{{.Manifest.Digest}}'
 #      docker buildx imagetools inspect oliver006/redis_exporter:v1.99.0 --format '{{.Manifest.Digest}}'
 #      docker buildx imagetools inspect rclone/rclone:1.76.1 --format '{{.Manifest.Digest}}'
-# 4. Create a TLS Secret for each instance, or let cert-manager do it with `issuerRef`; see docs/how-to/enable-tls.md.
-# 5. List the namespaces or Pods of your applications under `networking.policy.clients`, and of Prometheus under `scrapers`.
-# 6. Set the bucket for `backup`, and create the Secret with its access key; see docs/how-to/back-up.md.
-# 7. Grant the deployer the cluster-wide permissions for `agent.admissionPolicy`; see docs/how-to/grant-permissions.md.
+# 4. List the namespaces or Pods of your applications under `networking.policy.clients`, and of Prometheus under `scrapers`.
+# 5. Set the bucket for `backup`, and create the Secret with its access key; see docs/how-to/back-up.md.
+# 6. Grant the deployer the cluster-wide permissions for `agent.admissionPolicy`; see docs/how-to/grant-permissions.md.
 # `make policy STACK=prod` and the workflows in examples/ci check this stack against policies/profiles/prod.json.
 config:
   valkey:kubernetes:
@@ -34,6 +33,8 @@ config:
     # A new image or module must run for five minutes before any shard loses its last old Pod.
     rollout: {minReadySeconds: 300}
     networking:
+      # Each instance gets a CA of its own. For cert-manager or your own CA, see docs/how-to/enable-tls.md.
+      tls: {certificate: {generate: true}}
       policy:
         # Only Pods in the applications' namespace may connect.
         clients:
@@ -70,11 +71,9 @@ config:
     # With the Prometheus Operator, add `monitoring`; see docs/how-to/monitor.md.
   valkey:instances:
     sessions:
-      networking: {tls: {certificate: {secretName: sessions-tls}}}
       config: {maxmemory-policy: noeviction}
     # A larger instance, with twice the shards and twice the volume size.
     catalog:
-      networking: {tls: {certificate: {secretName: catalog-tls}}}
       shards: 6
       config: {maxmemory-policy: noeviction, maxmemory-clients: 5%}
       persistence: {size: 40Gi}

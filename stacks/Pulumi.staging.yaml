@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=../docs/reference/stack-config.schema.json
 # A smaller version of production. Before the first `pulumi up`, pin the Kubernetes context:
 #   pulumi config set --stack staging --path valkey:kubernetes.context my-staging
-# Also create a TLS Secret for each instance (see docs/how-to/enable-tls.md), and list your applications under `clients`.
+# Also list your applications under `clients`.
 # `make policy STACK=staging` and the workflows in examples/ci check this stack against policies/profiles/staging.json.
 config:
   valkey:kubernetes:
@@ -13,6 +13,7 @@ config:
     shards: 3
     replicas: 1
     networking:
+      tls: {certificate: {generate: true}}
       policy:
         # Only Pods in the applications' namespace may connect.
         clients:
@@ -26,10 +27,8 @@ config:
       limits: {memory: 512Mi}
   valkey:instances:
     sessions:
-      networking: {tls: {certificate: {secretName: sessions-tls}}}
       config: {maxmemory-policy: noeviction}
     # A cache can lose its data, so it has no volumes and evicts the least recently used keys.
     cache:
-      networking: {tls: {certificate: {secretName: cache-tls}}}
       persistence: false
       config: {maxmemory-policy: allkeys-lru}

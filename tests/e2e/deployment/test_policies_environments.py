@@ -1,13 +1,11 @@
 """The example stacks through the CI commands: deploy it, change it, and check the change against its profile."""
 
 import copy
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.e2e.deployment.example_environment import Environment
-from tests.e2e.harness.certificates import TlsSecret
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.journeys import backups
@@ -46,13 +44,11 @@ def changed(config: Config, original: Config) -> Config:
 
 # A journey uses the staging profile.
 @pytest.mark.parametrize("name", ["dev", "prod"])
-def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kube, tmp_path: Path, name: str) -> None:
+def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kube, name: str) -> None:
     environment = Environment(sandbox, name)
     environment.approve(STORAGE_CLASS)
     deployed = scaled_down(environment.config)
     environment.declare(deployed)
-    if tls := deployed["valkey:instances"]["sessions"].get("networking", {}).get("tls"):
-        TlsSecret(sandbox, kube, tmp_path, secret=tls["certificate"]["secretName"])
     backups.create_volume(kube, sandbox.namespace)
     environment.stack.up()
 

@@ -230,12 +230,12 @@ def _set(path: str, value: Any) -> Callable[[Config], None]:
 
 
 def _shared_certificate(config: Config) -> None:
-    instance = {"networking": {"tls": {"certificate": {"secretName": "shared"}}}}
+    instance = {"networking": {"tls": {"certificate": {"generate": None, "secretName": "shared"}}}}
     config["valkey:instances"] = dict.fromkeys(("one", "other"), instance)
 
 
 def _without_tls(config: Config) -> None:
-    del config["valkey:instances"]["sessions"]["networking"]
+    del config["valkey:defaults"]["networking"]["tls"]
 
 
 def _plain_password(config: Config) -> None:
@@ -385,3 +385,13 @@ def test_the_settings_of_sentinels_are_read_from_their_code() -> None:
     resources = resources_of(with_architecture("dev", "failover"))
     sentinels = next(filter(is_sentinel, resources))
     assert server_config(sentinels, resources).value("port") == "26379"
+
+
+def test_user_that_logs_in_by_certificate_counts_as_authenticated() -> None:
+    config = copy.deepcopy(config_of("prod"))
+    client_auth = {"mode": "required", "certificateUser": "URI", "ca": [{"configMapName": "spire-bundle"}]}
+    user = {"name": "spiffe://example.org/web", "certificate": True, "commands": {"allow": ["get"]}}
+    sessions = config["valkey:instances"]["sessions"]
+    sessions["networking"] = {"tls": {"clientAuth": client_auth}}
+    sessions["users"] = [{"name": "default", "enabled": False}, user]
+    assert violations_of("prod", config) == []
