@@ -25,6 +25,9 @@ from tests.support.sizes import CONFIG_MAP_LIMIT, data_bytes, written_config_map
 from tests.unit.components.recording import Program
 
 MAX_RATIO = 1.5
+MAX_NO_OP_RATIO = 1.3
+#: The samples of each no-op command in one run. It takes seconds, so a single one is mostly noise.
+NO_OP_SAMPLES = 3
 DESTROYED, LARGEST = (3, 1), (128, 5)
 TIMEOUT_S = 600.0
 #: The default limit of etcd for one request.
@@ -63,7 +66,7 @@ def measure_no_op(sandbox: Sandbox, product: Stack, written: Manifests, shape: S
     # The first `up` adopts the objects, and the second one records their new field manager.
     bare.up()
     product.up()
-    for _ in range(runs):
+    for _ in range(runs * NO_OP_SAMPLES):
         yield _timed("no-op up", shape, *(stack.up("--expect-no-changes").seconds for stack in (product, bare)))
         yield _timed("no-op preview", shape, *(stack.run("preview").seconds for stack in (product, bare)))
 
@@ -122,8 +125,10 @@ def extrapolate_state(state: Sequence[dict[str, Any]], deployed: Program, target
     return sum(len(json.dumps(entry, separators=(",", ":"))) * growth.get(entry["type"], 1.0) for entry in state)
 
 
-def measure(kube: Kube, runs: int, no_ops: Sequence[Shape], previews: Sequence[Shape]) -> Iterator[Sample]:
-    """Take all samples. Each cluster for a no-op `up` is deployed once, and is gone before anything else is timed."""
+def measure(
+    kube: Kube, runs: int, no_ops: Sequence[Shape], previews: Sequence[Shape], *, short: bool
+) -> Iterator[Sample]:
+    """Take the samples. Each cluster for a no-op `up` is deployed once, and is gone before anything else is timed."""
     for shape in no_ops:
         with temporary_sandbox(kube, "no-op") as sandbox:
             product = _product_stack(sandbox, shape)
@@ -133,10 +138,12 @@ def measure(kube: Kube, runs: int, no_ops: Sequence[Shape], previews: Sequence[S
             state = product.resources()
             yield from measure_no_op(sandbox, product, written, shape, runs)
             product.destroy()
-    for _ in range(runs):
-        yield measure_destroy(kube)
     for shape in previews:
         yield from measure_previews(kube, shape, written, runs)
+    if short:
+        return
+    for _ in range(runs):
+        yield measure_destroy(kube)
     yield from measure_largest(kube, deployed, state)
 
 
@@ -147,8 +154,9 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
         runs = [sample for sample in samples if sample.metric == metric]
         ours = [run.ours for run in runs]
         bare = [run.bare for run in runs if run.bare is not None]
+        max_ratio = MAX_NO_OP_RATIO if metric.startswith("no-op") else MAX_RATIO
         table.append(
-            Row(metric, runs[0].unit, ours, bare, at_most=runs[0].limit, max_ratio=MAX_RATIO if bare else None)
+            Row(metric, runs[0].unit, ours, bare, at_most=runs[0].limit, max_ratio=max_ratio if bare else None)
         )
     return table
 
@@ -159,9 +167,10 @@ def main() -> int:
     shapes = "SHARDSxREPLICAS (default: %(default)s)"
     parser.add_argument("--no-op", type=parse_shapes, default="3x1,12x1", help=shapes)
     parser.add_argument("--previews", type=parse_shapes, default="3x2,32x2,128x2", help=shapes)
+    parser.add_argument("--short", action="store_true", help="skip the destroy and the largest cluster")
     arguments = parser.parse_args()
     samples: list[Sample] = []
-    for sample in measure(Kube(), arguments.runs, arguments.no_op, arguments.previews):
+    for sample in measure(Kube(), arguments.runs, arguments.no_op, arguments.previews, short=arguments.short):
         samples.append(sample)
         print_sample(sample)
     if arguments.keep:

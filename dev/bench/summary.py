@@ -55,6 +55,7 @@ OPERATIONS = (
     Comparison("hash_seed", "full sync", "Full sync of a million keys with the shared `hash-seed`", "Random seeds"),
     Comparison("pulumi_overhead", "preview 3x2", "Preview 3×2", _BARE),
     Comparison("pulumi_overhead", "preview 128x2", "Preview 128×2", _BARE),
+    Comparison("pulumi_overhead", "no-op preview 3x1", "Preview 3×1 without changes", _BARE),
     Comparison("pulumi_overhead", "no-op up 3x1", "Update 3×1 without changes", _BARE),
     Comparison("many_instances", "30 new: time", "Preview 30 new instances", _BARE),
     Comparison("many_instances", "30 new: CPU time of the program", "The program's CPU time in that preview", _BARE),
