@@ -7,7 +7,7 @@ import pulumi
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.view import Condition
-from valkeyctl.kube.labels import config_name, connection_secret_name, secret_name
+from valkeyctl.kube.labels import agent_name, config_name, connection_secret_name, secret_name
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.inputs.props import endpoint_outputs, input_keys, parse_inputs
 from valkeyctl.providers.pulumi_compat import await_registrations_first
@@ -124,8 +124,10 @@ class ValkeyInstance(pulumi.ComponentResource):
         children.preflight.add_object("v1", "Secret", connection_secret_name(servers.instance))
         generated = None if auth.password_secret else secret_name(servers.instance)
         secrets = [*children.passwords(servers.instance, generated, servers.derive(lambda: auth.rotate)), *certificate]
+        self._code = children.code(agent_name(servers.instance), lambda: servers.code)
         resources = [
             *secrets,
+            self._code,
             *(
                 children.disruption_budget(name, labels, protects_copies=servers.args.replicas > 0)
                 for name, labels in servers.budgets().items()
@@ -133,7 +135,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             *create_services(children, servers),
             *create_network_policy(children, servers),
             *create_agent_resources(children, servers),
-            *create_jobs(children, servers, secrets),
+            *create_jobs(children, servers, secrets, self._code),
         ]
         resources += [*create_upgrade_backup(children, servers, resources), *more]
         if servers.args.may_stop_pods:

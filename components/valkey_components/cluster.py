@@ -72,7 +72,7 @@ class ValkeyCluster(ValkeyInstance):
             workloads: Workloads = {}
             guards: list[ShardGuard] = []
             for shard in range(servers.shards):
-                created = create_workloads(children, servers, shard, prerequisites)
+                created = create_workloads(children, servers, self._code, shard, prerequisites)
                 workloads.update(created)
                 after = children.options(*created.values())
                 guards.append(ShardGuard(workload_name(name, shard), children.preflight, after, shard=shard))

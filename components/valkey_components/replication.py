@@ -66,7 +66,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
             sentinel_monitors = [self.sentinels.monitor] if self.sentinels else []
             # The servers' StatefulSet depends on that of the Sentinels, so that a pause stops the Sentinels first.
             # This only orders the two writes. Pulumi does not wait for the Sentinels' Pods here.
-            workloads = create_workloads(children, servers, SHARD, prerequisites, *sentinel_workloads)
+            workloads = create_workloads(children, servers, self._code, SHARD, prerequisites, *sentinel_workloads)
             last = children.options(children.preflight, *workloads.values(), *sentinel_monitors)
             assignment = PrimaryAssignment(
                 servers.component, children.access.connection, self._resource_args, workloads, last

@@ -87,6 +87,8 @@ AGENT_COSTS = (
     ("agent", "idle agent: memory", "Memory when idle (PSS)"),
     ("agent", "idle agent: CPU", "Share of a core when idle"),
     ("agent_start", "CPU time until the server may start", "CPU time until the server may start"),
+    ("agent_start", "the same without bytecode", "The same without bytecode"),
+    ("agent_start", "CPU time of a Job's start", "CPU time of a Job's start"),
 )
 SIMULATED_SHAPES = ("8x5", "32x5", "128x5")
 #: Descriptions of rows of the benchmark `large_cluster`, which has each row once per shape.

@@ -96,8 +96,8 @@ _SERVER_POD = PodAllowance(
         "server": Allowance(volumes=("code", "data", "run", "secret", "tls"), fields=_SERVER_FIELDS),
         "agent": Allowance(
             volumes=(
-                *("agent-api", "code", "code-source", "config", "data", "declared", "exporter", "kept", "run"),
-                *("secret", "sentinel", "system", "tls", "tls-client-cas"),
+                *("agent-api", "code", "code-bytecode", "code-source", "config", "data", "declared", "exporter"),
+                *("kept", "run", "secret", "sentinel", "system", "tls", "tls-client-cas"),
             ),
             fields=("command", "postStart", "livenessProbe"),
             variables=("INSTANCE", "PASSWORD_KEY", "PASSWORD_SECRET", "SERVER_VERSION", "SPEC_MEMORY_LIMIT"),
@@ -124,8 +124,8 @@ _JOB_POD = PodAllowance(
     {
         "job": Allowance(
             volumes=(
-                *("code", "code-source", "job-api", "job-rclone", "job-scratch", "job-source", "job-storage"),
-                *("job-storage-ca", "job-tmp", "system", "tls"),
+                *("code", "code-bytecode", "code-source", "job-api", "job-rclone", "job-scratch", "job-source"),
+                *("job-storage", "job-storage-ca", "job-tmp", "system", "tls"),
             ),
             fields=("command", "args"),
             variables=(

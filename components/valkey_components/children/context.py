@@ -264,7 +264,7 @@ class Children:
         spec = self._claim_spec(volume)
         return kubernetes.core.v1.PersistentVolumeClaim(self.names.of(name), metadata=metadata, spec=spec, opts=opts)
 
-    def code(self, family: str, code: Callable[[], Code]) -> pulumi.Resource:
+    def code(self, family: str, code: Callable[[], Code]) -> PodCode:
         """Create the immutable ConfigMap with `code`, which may read arguments that are Outputs."""
         derive = self.inputs.derive
         args = PodCodeArgs(

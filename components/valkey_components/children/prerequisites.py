@@ -28,6 +28,7 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.inputs.instance import TlsInputs
+from valkeyctl.providers.resources.objects import PodCode
 from valkeyctl.providers.resources.steps import (
     BackupDestination,
     GeneratedCertificate,
@@ -153,7 +154,7 @@ def _request_certificate(children: Children, tls: Tls) -> pulumi.Resource:
 
 
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    """Create the ConfigMap with the agents' code, and their ServiceAccount, RBAC objects and admission policies."""
+    """Create the agents' ServiceAccount, RBAC objects and admission policies."""
     name = agent_name(servers.instance)
     opts = children.object_options()
     own = servers.derive(servers.rbac_rules)
@@ -161,7 +162,6 @@ def create_agent_resources(children: Children, servers: Servers[Args]) -> list[p
     added = children.preflight.restricts_endpoints().apply(lambda is_needed: restricted if is_needed else [])
     rules = pulumi.Output.all(own, added).apply(lambda both: [*both[0], *both[1]])
     return [
-        children.code(name, lambda: servers.code),
         kubernetes.core.v1.ServiceAccount(
             children.names.of(name),
             metadata=servers.identity.metadata(name),
@@ -218,9 +218,12 @@ def _create_source_access(children: Children, servers: Servers[Args]) -> list[pu
 
 
 def create_jobs(
-    children: Children, servers: Servers[Args], secrets: Sequence[pulumi.Resource]
+    children: Children, servers: Servers[Args], secrets: Sequence[pulumi.Resource], agent_code: PodCode
 ) -> list[pulumi.Resource]:
-    """Create the CronJobs, their shared objects, and the test of the destination. The Jobs mount `secrets`."""
+    """Create the CronJobs, their shared objects, and the test of the destination. The Jobs mount `secrets`.
+
+    They also use the bytecode of `agent_code`.
+    """
     if not servers.jobs:
         return []
     args = servers.args
@@ -232,11 +235,11 @@ def create_jobs(
         is_bootstrap = name == bootstrap_name(servers.instance)
         factory = children.unprotected() if is_bootstrap else children
         has_schedule = name in _scheduled_cron_jobs(servers)
-        options = factory.object_options(*shared, *secrets)
+        options = factory.object_options(*shared, *secrets, agent_code)
         cron_job = kubernetes.batch.v1.CronJob(
             children.names.of(name),
             metadata=servers.identity.metadata(name),
-            spec=admitted(name, servers.derive(spec)),
+            spec=agent_code.with_bytecode(admitted(name, servers.derive(spec)), ("jobTemplate", "spec", "template")),
             opts=hiding_status(options) if has_schedule else options,
         )
         resources.append(cron_job)

@@ -5,6 +5,7 @@ import pulumi_kubernetes as kubernetes
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import WorkloadKind, workload_name
+from valkeyctl.providers.resources.objects import PodCode
 
 from ..manifests import workloads
 from ..manifests.metadata import NO_WAIT
@@ -15,14 +16,16 @@ from .context import Children, hiding_status
 type Workloads = dict[str, kubernetes.apps.v1.StatefulSet | kubernetes.apps.v1.Deployment]
 
 
-def create_workloads(children: Children, servers: Servers[Args], shard: int, *after: pulumi.Resource) -> Workloads:
+def create_workloads(
+    children: Children, servers: Servers[Args], code: PodCode, shard: int, *after: pulumi.Resource
+) -> Workloads:
     """Create the StatefulSet of a shard, or the Deployments of its members, by name. They depend on `after`."""
     if servers.workload_kind is WorkloadKind.DEPLOYMENT:
         names = {WorkloadKind.DEPLOYMENT.workload_name(servers.instance, one): one for one in servers.members(shard)}
-        return {name: _create_deployment(children, servers, member, *after) for name, member in names.items()}
+        return {name: _create_deployment(children, servers, code, member, *after) for name, member in names.items()}
     args = servers.args
     declared = servers.derive(lambda: pod_template(servers.current_pod(shard)))
-    template = children.preflight.admitted(workload_name(servers.instance, 0), declared)
+    template = code.with_bytecode(children.preflight.admitted(workload_name(servers.instance, 0), declared))
     name = workload_name(servers.instance, shard)
     size = 1 + args.replicas
     workload = children.statefulset(
@@ -32,13 +35,12 @@ def create_workloads(children: Children, servers: Servers[Args], shard: int, *af
 
 
 def _create_deployment(
-    children: Children, servers: Servers[Args], member: Member, *after: pulumi.Resource
+    children: Children, servers: Servers[Args], code: PodCode, member: Member, *after: pulumi.Resource
 ) -> kubernetes.apps.v1.Deployment:
     name = WorkloadKind.DEPLOYMENT.workload_name(servers.instance, member)
-    template = servers.derive(lambda: workloads.member_template(servers.current_pod(member.shard), member))
-    spec = workloads.deployment_spec(
-        servers.instance, member, children.preflight.admitted(workload_name(servers.instance, 0), template)
-    )
+    declared = servers.derive(lambda: workloads.member_template(servers.current_pod(member.shard), member))
+    template = code.with_bytecode(children.preflight.admitted(workload_name(servers.instance, 0), declared))
+    spec = workloads.deployment_spec(servers.instance, member, template)
     metadata = servers.identity.metadata(name, shard=member.shard, annotations=NO_WAIT)
     return kubernetes.apps.v1.Deployment(
         children.names.of(name), metadata=metadata, spec=spec, opts=hiding_status(children.object_options(*after))

@@ -26,6 +26,7 @@ from valkeyctl.agent.recovery.empty_restart import EmptyRestartReporter
 from valkeyctl.agent.recovery.lost_writes import LostWriteDetector
 from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads
 from valkeyctl.agent.topology.base import AgentTopology
+from valkeyctl.importer import has_bytecode
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 # `create_topology` loads those of this Pod, before any thread starts.
@@ -80,7 +81,8 @@ class Agent:
         env = self._environment
         initialize_users(env, self._log)
         self._start_threads()
-        self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=round(time.process_time(), 3))
+        cpu_s = round(time.process_time(), 3)
+        self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=cpu_s, bytecode=has_bytecode())
         while not shutdown.wait(FAILURE_CHECK_S):
             pass
         if not self._threads.failed and (mode := self._topology.mode) is not None:
@@ -115,7 +117,7 @@ def create_topology(environment: Environment, log: Log) -> AgentTopology:
     """Create the parts of this Pod's topology and failover mode.
 
     The imports are lazy, so that a Pod loads only the modules that it needs. The server cannot start until Python has
-    compiled them (ADR 11). Raises OSError if the shared volume cannot be used.
+    imported them (ADR 11). Raises OSError if the shared volume cannot be used.
     """
     if environment.architecture == CLUSTER:
         return ClusterAgent(environment, log)

@@ -17,6 +17,7 @@ from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of
 from valkeyctl.kube.labels import (
     COMPONENT_LABEL,
+    FAMILY_LABEL,
     INSTANCE_LABEL,
     NAME_LABEL,
     SHARD_LABEL,
@@ -102,7 +103,8 @@ def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundIn
     servers = f"{selector},{SHARD_LABEL}"
     with ThreadPoolExecutor() as pool:
         by_kind = [pool.submit(list_workloads, api, kind, namespace, servers) for kind in WorkloadKind]
-        config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
+        without_code = f"{selector},!{FAMILY_LABEL}"  # The code is megabytes for each instance.
+        config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": without_code})
     workloads = [item for listed in by_kind for item in listed.result()]
     jobs = {_key(item): item for item in config_maps if item["metadata"]["name"] == job_status_name(_key(item)[1])}
     statuses = {_key(item): parse_status(item, jobs.get(_key(item))) for item in config_maps if _is_status(item)}

@@ -71,8 +71,12 @@ MEMORY_LIMIT_ANNOTATION = "valkeyctl/memory-limit"
 MEMORY_LIMIT_FILE = "resized-memory-limit"
 #: On a workload: the record of the containers that are proven, as JSON (ADR 17).
 PROVEN_ANNOTATION = "valkeyctl/proven"
+#: On a ConfigMap with code: the name that all its versions share.
+FAMILY_LABEL = "valkeyctl/code-family"
 #: On a server or Sentinel Pod: a digest of its agent and scripts.
 CODE_ANNOTATION = "valkeyctl/code"
+#: On a server's or a Job's Pod: the digest of the bytecode that it accepts. It does not count for the revision.
+BYTECODE_ANNOTATION = "valkeyctl/bytecode"
 #: On a server Pod: the hash of the files that require a restart. A change marks the Pods as outdated.
 CONFIG_ANNOTATION = "valkeyctl/config"
 
@@ -327,6 +331,11 @@ def config_name(instance: str) -> str:
 def agent_name(instance: str) -> str:
     """Return the name of the agents' RBAC objects, and the prefix of the ConfigMaps with their code."""
     return f"{instance}-agent"
+
+
+def bytecode_name(config_map: str, part: str) -> str:
+    """Return the name of the ConfigMap with one part of the bytecode for the code in `config_map`."""
+    return f"{config_map}-{part}"
 
 
 def backup_name(instance: str) -> str:

@@ -26,8 +26,8 @@ SPREAD_PRIMARIES = {
 def small(**changes: Any) -> dict[str, Any]:
     """Return the spec of a low-resource cluster of 3 shards with 1 replica each. `changes` override top-level keys.
 
-    Pass `agent={}` to run the agents on the default image, as users do. That image has no bytecode, so compiling the
-    imports dominates each Pod's startup time. Pass `exporter={}` to run the exporter, which is on by default.
+    Pass `agent={}` to run the agents on the default image, as users do. That image has no bytecode of its own, so
+    a Pod starts a little later. Pass `exporter={}` to run the exporter, which is on by default.
     `automaticSwitchover` is off, so that the primaries stay where a test has observed them.
     """
     requests = {"cpu": "10m", "memory": "32Mi"}

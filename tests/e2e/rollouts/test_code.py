@@ -157,7 +157,7 @@ def test_a_release_replaces_pods_only_if_their_code_changes(
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert len(disturbed(sandbox, before)) == len(before)
     # A Deployment keeps its previous ReplicaSet.
-    kept = {name.rpartition("-")[0] for name in earlier_versions & code_maps(sandbox)}
+    kept = {name.partition("-bytecode")[0].rpartition("-")[0] for name in earlier_versions & code_maps(sandbox)}
     assert kept - {"cache-backup"} == {"sessions-agent"}
     deployment.assert_nothing_lost()
 

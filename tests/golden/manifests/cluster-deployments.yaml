@@ -123,7 +123,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 81c7f1d641d15fb9+ca0b9e7b27df051f
+        valkeyctl/revision: 91a5a0b64d05b850+da7fdfcff7fd95a4
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -348,6 +348,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -436,6 +441,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -509,6 +517,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: cache-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: cache-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:
@@ -593,7 +610,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 81c7f1d641d15fb9+ca0b9e7b27df051f
+        valkeyctl/revision: 91a5a0b64d05b850+da7fdfcff7fd95a4
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -818,6 +835,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -906,6 +928,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -979,6 +1004,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: cache-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: cache-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

@@ -452,7 +452,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: ab92a625cf61af4d+b1517a44771bc4a0
+        valkeyctl/revision: 6a11269820bf798b+370ae38ffde2a980
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -675,6 +675,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -767,6 +772,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -839,6 +847,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: archive-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: archive-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

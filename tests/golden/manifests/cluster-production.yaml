@@ -250,6 +250,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: catalog
             - name: INSTANCE_OWNER
@@ -314,6 +319,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -382,6 +390,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: catalog-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: catalog-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -551,6 +568,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: catalog
             - name: INSTANCE_OWNER
@@ -608,6 +630,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -736,6 +761,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: catalog-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: catalog-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -908,6 +942,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: catalog
             - name: INSTANCE_OWNER
@@ -961,6 +1000,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -1083,6 +1125,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: catalog-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: catalog-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -1666,7 +1717,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: b589d642f3576eba+cd60383e6fcde46b
+        valkeyctl/revision: 758820bd048a39ee+095b5abb83bf9b97
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1928,6 +1979,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -2022,6 +2078,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -2118,6 +2177,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: catalog-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: catalog-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

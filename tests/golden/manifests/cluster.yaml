@@ -405,7 +405,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 00ff54ad730c6bc8+e1b1bb47128a3aec
+        valkeyctl/revision: 6d1d9678a6477935+51f60e920ab1f8a2
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -628,6 +628,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -716,6 +721,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -788,6 +796,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: sessions-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: sessions-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:
@@ -870,7 +887,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 00ff54ad730c6bc8+e1b1bb47128a3aec
+        valkeyctl/revision: 6d1d9678a6477935+51f60e920ab1f8a2
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1093,6 +1110,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1181,6 +1203,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -1253,6 +1278,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: sessions-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: sessions-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:
@@ -1335,7 +1369,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 00ff54ad730c6bc8+e1b1bb47128a3aec
+        valkeyctl/revision: 6d1d9678a6477935+51f60e920ab1f8a2
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1558,6 +1592,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1646,6 +1685,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -1718,6 +1760,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: sessions-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: sessions-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

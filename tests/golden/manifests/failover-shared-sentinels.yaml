@@ -1027,7 +1027,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 14367765b2fd5401+f0dc5ab81d57f3e3
+        valkeyctl/revision: b94b413153b9d419+8d891b4cf1335360
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1266,6 +1266,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1366,6 +1371,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -1437,6 +1445,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: carts-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: carts-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:
@@ -1523,7 +1540,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 068d8ebcb12dbb76+13a6a75a0e9205bd
+        valkeyctl/revision: 12c9f299ff613beb+00b707bcc15813fd
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1762,6 +1779,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1862,6 +1884,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -1933,6 +1958,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: orders-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: orders-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

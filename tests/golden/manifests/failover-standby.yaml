@@ -840,7 +840,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: f2eb6b521c603c1f+5d3aeb2815613e54
+        valkeyctl/revision: 966d967c9fffbe5d+47486900255d8cb9
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1079,6 +1079,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1179,6 +1184,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -1250,6 +1258,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: carts-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: carts-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

@@ -304,6 +304,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: queue
             - name: INSTANCE_OWNER
@@ -339,6 +344,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -372,6 +380,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: queue-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: queue-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -1717,7 +1734,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: ce623dd50639c37b+d2d0bcb1aa95c410
+        valkeyctl/revision: e4b334a1b3380e30+4e0e9186a97797c6
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1976,6 +1993,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -2078,6 +2100,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -2152,6 +2177,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: queue-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: queue-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

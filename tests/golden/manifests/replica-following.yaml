@@ -198,6 +198,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: carts
             - name: INSTANCE_OWNER
@@ -231,6 +236,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -261,6 +269,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: carts-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: carts-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -1302,7 +1319,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 6594160a8fbc8482+8b9818c843502710
+        valkeyctl/revision: 91714eb7f6ed3913+d6d08d37e71e0f94
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -1537,6 +1554,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1637,6 +1659,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -1705,6 +1730,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: carts-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: carts-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

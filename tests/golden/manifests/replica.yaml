@@ -197,6 +197,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: cache
             - name: INSTANCE_OWNER
@@ -241,6 +246,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -270,6 +278,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: cache-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: cache-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -409,6 +426,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: cache
             - name: INSTANCE_OWNER
@@ -446,6 +468,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -522,6 +547,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: cache-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: cache-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -663,6 +697,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: cache
             - name: INSTANCE_OWNER
@@ -698,6 +737,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -771,6 +813,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: cache-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: cache-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -1330,7 +1381,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 9faf156d2489500a+0ec4c88f15e3939f
+        valkeyctl/revision: a3a9879bbd160079+66486f4077009ea4
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1565,6 +1616,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1665,6 +1721,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -1733,6 +1792,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: cache-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: cache-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

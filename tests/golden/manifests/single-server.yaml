@@ -197,6 +197,11 @@ spec:
                 fieldRef:
                   apiVersion: v1
                   fieldPath: metadata.namespace
+            - name: VALKEY_BYTECODE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.annotations['valkeyctl/bytecode']
             - name: INSTANCE
               value: scratch
             - name: INSTANCE_OWNER
@@ -246,6 +251,9 @@ spec:
               readOnly: true
             - mountPath: /opt/valkey-code
               name: code
+            - mountPath: /opt/valkey-bytecode
+              name: code-bytecode
+              readOnly: true
             - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               name: job-api
               readOnly: true
@@ -344,6 +352,15 @@ spec:
               medium: Memory
               sizeLimit: 8Mi
             name: code
+          - name: code-bytecode
+            projected:
+              sources:
+              - configMap:
+                  name: scratch-agent-<code-digest>-bytecode-0
+                  optional: true
+              - configMap:
+                  name: scratch-agent-<code-digest>-bytecode-1
+                  optional: true
           - name: job-api
             projected:
               defaultMode: 288
@@ -919,7 +936,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: c6e3838c8512950c+8ffa185a71f6fc8c
+        valkeyctl/revision: bc1c27f63c954fb0+d8fb24aac81faf7e
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1154,6 +1171,11 @@ spec:
           value: /run/exporter/passwords.json
         - name: AGENT_EXPORTER_PROXY
           value: 'yes'
+        - name: VALKEY_BYTECODE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['valkeyctl/bytecode']
         - name: POD_UID
           valueFrom:
             fieldRef:
@@ -1256,6 +1278,9 @@ spec:
           readOnly: true
         - mountPath: /opt/valkey-code
           name: code
+        - mountPath: /opt/valkey-bytecode
+          name: code-bytecode
+          readOnly: true
         - mountPath: /etc/valkey-declared
           name: declared
           readOnly: true
@@ -1324,6 +1349,15 @@ spec:
           medium: Memory
           sizeLimit: 8Mi
         name: code
+      - name: code-bytecode
+        projected:
+          sources:
+          - configMap:
+              name: scratch-agent-<code-digest>-bytecode-0
+              optional: true
+          - configMap:
+              name: scratch-agent-<code-digest>-bytecode-1
+              optional: true
       - name: declared
         projected:
           sources:

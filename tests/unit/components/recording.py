@@ -97,6 +97,8 @@ class Engine(mocks.Mocks):
 
     #: What the `check` of each `Preflight` has found in the cluster.
     preflight: ClassVar[dict[str, Any]] = {}
+    #: The digest that the `check` of each `PodCode` has selected.
+    bytecode: ClassVar[str] = ""
 
     def new_resource(self, args: mocks.MockResourceArgs) -> tuple[str, dict[str, Any]]:
         outputs = dict(args.inputs)
@@ -108,6 +110,8 @@ class Engine(mocks.Mocks):
             outputs |= {"phase": "Ready", "primary": f"{args.name}-s0-0", "server_version": "9.1.2"}
         if args.typ.endswith(":Preflight"):
             outputs |= self.preflight
+        if args.typ.endswith(":PodCode"):
+            outputs["bytecode"] = self.bytecode
         return f"{args.name}-id", outputs
 
     def call(self, args: mocks.MockCallArgs) -> dict[str, Any]:

@@ -448,7 +448,10 @@ def _matches_labels(item: Object, selector: str | None) -> bool:
         return labels.get(one_of[1]) in one_of[2].split(",")
     for term in (selector or "").split(","):
         key, has_value, value = term.partition("=")
-        if key and (key not in labels or (has_value and labels[key] != value)):
+        if key.startswith("!"):
+            if key[1:] in labels:
+                return False
+        elif key and (key not in labels or (has_value and labels[key] != value)):
             return False
     return True
 

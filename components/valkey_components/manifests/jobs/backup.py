@@ -50,7 +50,7 @@ from ...args.pod import PodCustomization, inherited_value
 from ...config.render import Settings, exceeds_forking_share, modules_input, settings_input
 from ..metadata import Identity
 from ..network import tls
-from ..pod.code import INSTALLER_MOUNTS, job_code
+from ..pod.code import BYTECODE_DIGEST, BYTECODE_MOUNT, INSTALLER_MOUNTS, job_code, server_code
 from ..pod.customize import added_container, customize
 from ..pod.scheduling import job_scheduling
 from ..pod.template import SYSTEM_DIR, TOKEN_DIR, base_container, base_pod_spec, from_field, token_volume
@@ -292,14 +292,16 @@ def _base_part(pod: JobPod) -> Part:
         "VALKEY_ENCODING": json.dumps(encoding) if encoding else None,
     }
     return Part(
-        env=[from_field("POD_NAMESPACE", "metadata.namespace"), *_variables(identity)],
+        env=[from_field("POD_NAMESPACE", "metadata.namespace"), BYTECODE_DIGEST, *_variables(identity)],
         mounts=[
             *INSTALLER_MOUNTS,
+            BYTECODE_MOUNT,
             _read_only("job-api", TOKEN_DIR),
             {"name": "job-tmp", "mountPath": _TMP_DIR},
         ],
         volumes=[
             *job_code(pod.identity.instance).volumes,
+            server_code(pod.identity.instance).bytecode_volume,
             token_volume("job-api"),
             {"name": "job-tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}},
         ],

@@ -11,7 +11,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from valkeyctl.kube.labels import CODE_VOLUME, agent_name, backup_name
+from valkeyctl import importer
+from valkeyctl.kube.labels import BYTECODE_ANNOTATION, CODE_VOLUME, agent_name, backup_name, bytecode_name
 from valkeyctl.operations.inputs.agent_image import MIN_PYTHON, REQUIREMENT
 from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, code_files, digest_of
 from valkeyctl.providers.bundle.packing import COMPRESSED_SUFFIX, MAX_BUNDLE_BYTES
@@ -19,7 +20,7 @@ from valkeyctl.providers.bundle.packing import COMPRESSED_SUFFIX, MAX_BUNDLE_BYT
 from .memory_volume import memory_volume
 
 if TYPE_CHECKING:
-    from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
+    from pulumi_kubernetes.core.v1 import EnvVarArgsDict, VolumeArgsDict, VolumeMountArgsDict
 
 #: Unbuffered output, isolated from PYTHON* variables, and no site-packages, which would only slow the start.
 PYTHON = ("python", "-u", "-I", "-S")
@@ -37,6 +38,13 @@ SCRIPT_MOUNT: VolumeMountArgsDict = {"name": _COPY_VOLUME, "mount_path": SCRIPT_
 #: The server's `/etc/hosts` in a replication group. It is next to the copy, which only the agent can write.
 HOSTS_FILE = f"{INSTALL_DIR}/hosts"
 HOSTS_MOUNT: VolumeMountArgsDict = {**SCRIPT_MOUNT, "mount_path": "/etc/hosts", "sub_path": "hosts"}
+_BYTECODE_VOLUME = "code-bytecode"
+BYTECODE_MOUNT: VolumeMountArgsDict = {"name": _BYTECODE_VOLUME, "mount_path": importer.DIRECTORY, "read_only": True}
+#: `PodCode.with_bytecode` adds the annotation. Without it, the variable is empty, and the Pod compiles its sources.
+BYTECODE_DIGEST: EnvVarArgsDict = {
+    "name": importer.DIGEST_VARIABLE,
+    "value_from": {"field_ref": {"api_version": "v1", "field_path": f"metadata.annotations['{BYTECODE_ANNOTATION}']"}},
+}
 
 _SERVER_SCRIPTS = ("cli.sh", "memory.sh", "prestop.sh", "probe.sh", "repair.sh", "start.sh", "watchdog.sh")
 _SENTINEL_SCRIPTS = ("sentinel.sh", "sentinel_names.sh", "sentinel_probe.sh", "sentinel_tls.sh")
@@ -136,6 +144,15 @@ class Code:
             memory_volume(_COPY_VOLUME, files=16, content_bytes=MAX_BUNDLE_BYTES),
         ]
 
+    @property
+    def bytecode_volume(self) -> VolumeArgsDict:
+        """The volume of the agent's bytecode. Its ConfigMaps are optional, because a Pod also starts without them."""
+        names = [bytecode_name(self.config_map, part) for part in importer.PARTS]
+        return {
+            "name": _BYTECODE_VOLUME,
+            "projected": {"sources": [{"config_map": {"name": name, "optional": True}} for name in names]},
+        }
+
     def python_command(self) -> list[str]:
         """Return the command of an installer that then runs the bundle.
 
@@ -174,7 +191,10 @@ def server_code(instance: str) -> Code:
 
 
 def job_code(instance: str) -> Code:
-    """Return the code of the Jobs. It is separate, so that a change to it replaces no server."""
+    """Return the code of the Jobs. It is separate, so that a change to it replaces no server.
+
+    It has no bytecode of its own. The Jobs mount that of the agent, which covers most of their imports.
+    """
     return Code(backup_name(instance), bundle=JOB_BUNDLE_FILE)
 
 

@@ -45,6 +45,8 @@ from ...config.versions import aof_checks_acl
 from ..metadata import RESTART_ANNOTATION, Identity
 from ..network import tls
 from .code import (
+    BYTECODE_DIGEST,
+    BYTECODE_MOUNT,
     HOSTS_FILE,
     HOSTS_MOUNT,
     INSTALLER_MOUNTS,
@@ -312,6 +314,7 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
         "env": [
             *_environment(pod),
             *variables(pod.agent_environment),
+            BYTECODE_DIGEST,
             from_field("POD_UID", "metadata.uid"),
             from_field("NODE_NAME", "spec.nodeName"),
             from_field("NODE_IP", "status.hostIP"),
@@ -332,7 +335,7 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
             {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},
             {"name": AGENT_METRICS_PORT_NAME, "container_port": METRICS_PORT, "protocol": "TCP"},
         ],
-        # The agent compiles its code before it responds. On a busy node, a restart would only repeat that work.
+        # The agent may have to compile its code before it responds. On a busy node, a restart would only repeat that.
         "liveness_probe": {**probe(_agent_get("/alive"), period_s=10, failures=6), "initial_delay_seconds": 60},
         "volume_mounts": [
             {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
@@ -343,6 +346,7 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
             # The agent reads the replication offset from the files of a stopped server.
             {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
             *INSTALLER_MOUNTS,
+            BYTECODE_MOUNT,
             {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
             {"name": _API_VOLUME, "mount_path": TOKEN_DIR, "read_only": True},
             *([tls.MOUNT] if args.tls else []),
@@ -438,4 +442,11 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
         # A claim template of the same name takes precedence. The Pod template is thus valid with and without one.
         {"name": DATA_VOLUME, "empty_dir": {}},
     ]
-    return [*volumes, *pod.code.volumes, *_agent_volumes(instance), *certificates, *pod.volumes]
+    return [
+        *volumes,
+        *pod.code.volumes,
+        pod.code.bytecode_volume,
+        *_agent_volumes(instance),
+        *certificates,
+        *pod.volumes,
+    ]

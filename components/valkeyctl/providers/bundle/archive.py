@@ -25,9 +25,11 @@ JOB_BUNDLE_FILE = "backup.pyz"
 #: The libraries in the bundle and their versions. pyproject.toml pins the same versions.
 LIBRARIES = {"prometheus_client": "0.27.0", "urllib3": "2.8.1", "valkey": "6.2.0"}
 
-_PACKAGE = Path(__file__).resolve().parents[2]
+PACKAGE = Path(__file__).resolve().parents[2]
 #: A Pod runs `main` in `valkeyctl/agent/main.py`, and a Job runs `main` in `valkeyctl/backup/main.py`.
 _ENTRY_MODULES = {BUNDLE_FILE: "valkeyctl.agent.main", JOB_BUNDLE_FILE: "valkeyctl.backup.main"}
+#: The only module that the launcher imports by name.
+_IMPORTER = "valkeyctl.importer"
 _NOTICES = "NOTICES.txt"
 _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
 _ZIP_SYSTEM_UNIX = 3
@@ -67,24 +69,35 @@ def digest_of(files: Mapping[str, bytes]) -> str:
 
 
 @cache
-def bundle_content(file: str, package: Path = _PACKAGE) -> bytes:
+def bundle_content(file: str, package: Path = PACKAGE) -> bytes:
     """Return `build(package, file).content`, from a cache on disk if no source has changed. Raises as `build`.
 
-    The cache is in the package's `__pycache__`, whose writers can already change the code. It starts with a checksum
-    of both the sources and the content, so a stale or partly written file is rebuilt. It need not be writable.
+    The cache is in the package's `__pycache__`, whose writers can already change the code.
     """
     path = package / "__pycache__" / file
     sources = _source_hash(package)
-    with suppress(OSError):
-        checksum, _, content = path.read_bytes().partition(b"\n")
-        if checksum == _checksum(sources + content):
-            return content
+    if (content := read_cache(path, sources)) is not None:
+        return content
     content = build(package, file).content
     if _source_hash(package) == sources:  # Otherwise a source was edited during the build.
-        with suppress(OSError):
-            path.parent.mkdir(exist_ok=True)
-            path.write_bytes(_checksum(sources + content) + b"\n" + content)
+        write_cache(path, sources, content)
     return content
+
+
+def read_cache(path: Path, key: bytes) -> bytes | None:
+    """Return what `write_cache` has stored for `key`, or None if the file is missing, stale or partly written."""
+    with suppress(OSError):
+        checksum, _, content = path.read_bytes().partition(b"\n")
+        if checksum == _checksum(key + content):
+            return content
+    return None
+
+
+def write_cache(path: Path, key: bytes, content: bytes) -> None:
+    """Store `content` after a checksum of both `key` and itself. Does nothing if `path` cannot be written."""
+    with suppress(OSError):
+        path.parent.mkdir(exist_ok=True)
+        path.write_bytes(_checksum(key + content) + b"\n" + content)
 
 
 def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
@@ -92,7 +105,7 @@ def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
 
     Raises pulumi.RunError if a library is not installed in its pinned version.
     """
-    sources = collect(_ENTRY_MODULES[file], package, _library_directories())
+    sources = collect({_IMPORTER, _ENTRY_MODULES[file]}, package, _library_directories())
     sources["__main__.py"] = package / "providers" / "bundle" / "launcher.py"
     sources[_NOTICES] = Path(__file__).with_name(_NOTICES)
     # Text mode undoes the CRLF line endings of a checkout on Windows.

@@ -32,7 +32,7 @@ _LEVEL = 12
 
 @cache
 def compress(bundle: bytes) -> bytes:
-    """Return the compressed form of a `.pyz` file."""
+    """Return the compressed form of a `.pyz` file, or of bytecode."""
     return zstd.compress(bundle, _LEVEL)
 
 

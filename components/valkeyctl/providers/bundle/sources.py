@@ -2,14 +2,15 @@
 
 import ast
 from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from importlib.util import resolve_name
 from pathlib import Path
 
 
-def collect(entry: str, package: Path, libraries: Mapping[str, Path]) -> dict[str, Path]:
-    """Return the files that module `entry` needs, by their paths in the bundle, such as `valkeyctl/agent/main.py`.
+def collect(entries: AbstractSet[str], package: Path, libraries: Mapping[str, Path]) -> dict[str, Path]:
+    """Return the files that the modules `entries` need, by their paths in the bundle, such as `valkeyctl/spawn.py`.
 
-    These are the modules of `valkeyctl`, in the directory `package`, that it imports directly or indirectly, and all
+    These are the modules of `valkeyctl`, in the directory `package`, that they import directly or indirectly, and all
     modules of each library that one of them imports. `libraries` has the directory of each library by name.
     """
     # Listing the files, instead of probing for them, keeps the class `Progress` from matching `progress.py` on a
@@ -18,7 +19,7 @@ def collect(entry: str, package: Path, libraries: Mapping[str, Path]) -> dict[st
     paths = {path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path for path in files}
     selected: dict[str, Path] = {}
     seen: set[str] = set()
-    pending = {entry}
+    pending = set(entries)
     while pending:
         module = pending.pop()
         seen.add(module)

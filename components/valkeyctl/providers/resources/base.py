@@ -11,6 +11,7 @@ from pulumi import dynamic
 
 from valkeyctl.kube.records.desired_state import COMPUTED
 from valkeyctl.kube.records.serialization import encode, json_key
+from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 
 #: Properties of every dynamic resource that are secret in Pulumi's state. A kubeconfig contains keys and tokens.
 SECRET_OUTPUTS = ["kubeconfig"]
@@ -49,6 +50,18 @@ def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceO
     """Return `opts` with `SECRET_OUTPUTS` added to its secret outputs, and all other options unchanged."""
     own = pulumi.ResourceOptions(additional_secret_outputs=SECRET_OUTPUTS)
     return pulumi.ResourceOptions.merge(own, opts) if opts is not None else own
+
+
+def detached[T](output: pulumi.Output[T]) -> pulumi.Output[T | None]:
+    """Return an output of a resource without the dependency on it, and with None instead of an unknown value.
+
+    The replacement of the resource would otherwise delete the objects that use the output (ADR 28).
+    """
+
+    async def value() -> OutputState:
+        return OutputState((await state_of(output)).value)
+
+    return output_of(value())
 
 
 def args_of[**P](record: Callable[P, object]) -> Callable[P, ResourceArgs]:

@@ -9,8 +9,8 @@ from pulumi import dynamic
 
 from valkeyctl.dataplane.auth.acl import EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
 from valkeyctl.dataplane.auth.system_secret import HASH_SEED_KEY
-from valkeyctl.kube.labels import PASSWORD_KEY, system_secret_name
-from valkeyctl.providers.resources.base import Connection, ProviderReference, with_secret_outputs
+from valkeyctl.kube.labels import BYTECODE_ANNOTATION, PASSWORD_KEY, system_secret_name
+from valkeyctl.providers.resources.base import Connection, ProviderReference, detached, with_secret_outputs
 
 
 class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
@@ -139,12 +139,31 @@ class PodCode(dynamic.Resource, module="valkey", name="PodCode"):
     it. It would also store several hundred kilobytes in the state twice, and compare them character by character.
 
     `PodCodeProvider` in `valkeyctl/providers/code.py` implements it.
+
+    Attributes:
+        bytecode: The digest of the agent's bytecode, which `check` selects. See `with_bytecode`.
     """
+
+    bytecode: pulumi.Output[str | None]
 
     def __init__(self, name: str, connection: Connection, args: PodCodeArgs, opts: pulumi.ResourceOptions) -> None:
         super().__init__(
             ProviderReference("code:PodCodeProvider"),
             name,
-            connection.props() | vars(args),
+            connection.props() | vars(args) | {"bytecode": None},
             with_secret_outputs(opts),
         )
+
+    def with_bytecode[T](self, template: pulumi.Output[T], path: Sequence[str] = ()) -> pulumi.Output[T]:
+        """Return a Pod template with the digest of the bytecode. `path` has the keys that lead to a nested one."""
+
+        def annotate(digest: str | None) -> pulumi.Output[T]:
+            keys = (*path, "metadata", "annotations", BYTECODE_ANNOTATION)
+            return template.apply(lambda known: _with_value(known, keys, digest)) if digest else template
+
+        return detached(self.bytecode).apply(annotate)
+
+
+def _with_value(tree: Any, keys: Sequence[str], value: str) -> Any:
+    """Return a copy of nested mappings with `value` at the end of `keys`."""
+    return {**tree, keys[0]: _with_value(tree[keys[0]], keys[1:], value) if keys[1:] else value}

@@ -18,8 +18,13 @@ from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.inputs.instance import CheckInputs
 from valkeyctl.operations.inputs.props import keys_of
-from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
-from valkeyctl.providers.resources.base import Connection, ProviderReference, ResourceArgs, with_secret_outputs
+from valkeyctl.providers.resources.base import (
+    Connection,
+    ProviderReference,
+    ResourceArgs,
+    detached,
+    with_secret_outputs,
+)
 
 #: The results of `check` that the Kubernetes objects depend on.
 OBSERVED_KEYS = ("mutations", "restricted_endpoints", "has_leftover_copies", "reverts")
@@ -69,18 +74,6 @@ def _stored_storage(encoded: object) -> Mapping[str, object] | None:
     if not storage.size:
         return None
     return {"size": storage.size, "storageClassName": storage.storage_class, "retain": storage.retain}
-
-
-def _detached[T](output: pulumi.Output[T]) -> pulumi.Output[T | None]:
-    """Return an output of `Preflight` without the dependency on it, and with None instead of an unknown value.
-
-    The replacement of `Preflight` would otherwise delete the objects that use the output (ADR 28).
-    """
-
-    async def value() -> OutputState:
-        return OutputState((await state_of(output)).value)
-
-    return output_of(value())
 
 
 class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
@@ -173,11 +166,11 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
                 return None
             return pulumi.Output.from_input(name).apply(lambda known: reverts.get(revert_key(kind, known)))
 
-        return _detached(self.reverts).apply(count)
+        return detached(self.reverts).apply(count)
 
     def claim_size(self, name: str, size: pulumi.Input[str]) -> pulumi.Output[str]:
         """Return the size with which Pulumi can create or adopt the PVC `name`: `size`, unless the PVC is larger."""
-        larger = _detached(self.larger_claims).apply(lambda sizes: (sizes or {}).get(name))
+        larger = detached(self.larger_claims).apply(lambda sizes: (sizes or {}).get(name))
         return pulumi.Output.all(larger, size).apply(lambda sizes: sizes[0] or sizes[1])
 
     def shard_size(self, size: int) -> pulumi.Output[int]:
@@ -185,7 +178,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
 
         An interrupted rollout may have left extra copies. They are included, so that Pulumi keeps them (ADR 32).
         """
-        return _detached(self.has_leftover_copies).apply(
+        return detached(self.has_leftover_copies).apply(
             lambda has_one: max(size, 1 + EXTRA_ORDINAL) if has_one else size
         )
 
@@ -201,11 +194,11 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
                 return template  # `Output.all` is slow: it creates an Output for every key and value.
             return pulumi.Output.all(template).apply(lambda known: with_mutations(workload, known[0], mutations))
 
-        return _detached(self.mutations).apply(mutate)
+        return detached(self.mutations).apply(mutate)
 
     def restricts_endpoints(self) -> pulumi.Output[bool]:
         """Return `restricted_endpoints`, for use in the inputs of an object."""
-        return _detached(self.restricted_endpoints).apply(bool)
+        return detached(self.restricted_endpoints).apply(bool)
 
 
 class InstanceResource(dynamic.Resource):

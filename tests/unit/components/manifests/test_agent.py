@@ -9,6 +9,7 @@ def test_agent_parses_rendered_environment() -> None:
     env = {entry["name"]: entry for entry in template["spec"]["initContainers"][0]["env"]}
     fields = {"metadata.name": "sessions-s1-0", "metadata.namespace": "data", "status.podIP": "10.1.2.3"}
     fields |= {"status.hostIP": "192.0.2.1", "spec.nodeName": "node-1", "metadata.uid": "1f0e"}
+    fields["metadata.annotations['valkeyctl/bytecode']"] = ""
     labels = {**template["metadata"]["labels"], "topology.kubernetes.io/zone": "north"}
     fields |= {f"metadata.labels['{name}']": value for name, value in labels.items()}
     variables: dict[str, str] = {}

@@ -7,15 +7,21 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.importer import PARTS
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError, OwnershipError
-from valkeyctl.kube.api.objects import Object, owner_of, path_of
-from valkeyctl.kube.labels import CODE_VOLUME, INSTANCE_LABEL, OWNER_ANNOTATION
+from valkeyctl.kube.api.objects import Object, annotation_of, owner_of, path_of
+from valkeyctl.kube.labels import (
+    BYTECODE_ANNOTATION,
+    CODE_VOLUME,
+    FAMILY_LABEL,
+    INSTANCE_LABEL,
+    OWNER_ANNOTATION,
+    bytecode_name,
+)
 from valkeyctl.kube.ownership import list_metadata
 from valkeyctl.operations.inputs.engine import Engine
 
-#: On a ConfigMap with code: the name that all its versions share.
-FAMILY_LABEL = "valkeyctl/code-family"
 #: The workloads for which the deployer may lack permissions: API version, resource, and the resource that they create.
 _OPTIONAL_WORKLOADS = (("apps/v1", "deployments", "replicasets"), ("batch/v1", "cronjobs", "jobs"))
 
@@ -38,23 +44,28 @@ class CodeStore:
 
         Idempotent. Raises OwnershipError if the ConfigMap has another owner, and KubeError if a request fails.
         """
-        existing = self.api.find(self._path(name))
-        if existing is not None and (owner := owner_of(existing)) not in self.owners:
-            raise OwnershipError(
-                f"cannot write ConfigMap {name}",
-                cause=f"it belongs to {owner}" if owner else f"it exists, and has no {OWNER_ANNOTATION} annotation",
-                remedy="Delete the ConfigMap, or choose another name for the instance.",
-            )
-        metadata = {"labels": {**labels, FAMILY_LABEL: self.family}, "annotations": {OWNER_ANNOTATION: self.owners[0]}}
+        existing = self._find_own(name)
         for version in self._versions():
-            self.api.merge(self._path(version["metadata"]["name"]), {"metadata": metadata})
-        if existing is not None:
-            if _files_of(existing) == files:
-                return
-            self._delete(existing)
-        data = {file: b64encode(content).decode() for file, content in files.items()}
-        body = {"metadata": {**metadata, "name": name}, "immutable": True, "binaryData": data}
-        self.api.create(self._path(), {"apiVersion": "v1", "kind": "ConfigMap", **body})
+            self.api.merge(self._path(version["metadata"]["name"]), {"metadata": self._metadata(labels)})
+        self._replace(name, existing, files, labels)
+
+    def read_bytecode(self, name: str) -> bytes:
+        """Return the joined parts of the bytecode of version `name`, without the missing ones. Raises KubeError."""
+        return b"".join(self.read(bytecode_name(name, part)).get(part, b"") for part in PARTS)
+
+    def write_bytecode(self, name: str, parts: Mapping[str, bytes], labels: Mapping[str, str]) -> None:
+        """Give each part of the bytecode of version `name` a ConfigMap. Idempotent. Raises as `write`."""
+        for part, content in parts.items():
+            config_map = bytecode_name(name, part)
+            self._replace(config_map, self._find_own(config_map), {part: content}, labels)
+
+    def bytecode_in_use(self, name: str, instance: str) -> str | None:
+        """Return the digest of the bytecode in the workloads or Pods that mount version `name`. Raises KubeError.
+
+        The result is "" if they have no bytecode, and None if nothing mounts that version.
+        """
+        users = (item for item in self._pods_and_workloads(instance) if name in _mounted_code(item))
+        return next((annotation_of(_pod_of(item), BYTECODE_ANNOTATION) for item in users), None)
 
     def delete_unused(self, engine: Engine, *, keep: str = "") -> None:
         """Delete the versions, except `keep`, that no Pod and no Pod template of the instance mounts. Idempotent.
@@ -63,12 +74,14 @@ class CodeStore:
         """
         try:
             versions = self._versions()
-            if len(versions) <= 1:
+            kept = _with_bytecode({keep})
+            if all(version["metadata"]["name"] in kept for version in versions):
                 return
             instance = versions[0]["metadata"]["labels"].get(INSTANCE_LABEL)
             used = {name for item in self._pods_and_workloads(instance) for name in _mounted_code(item)}
+            kept |= _with_bytecode(used)
             for version in versions:
-                if version["metadata"]["name"] not in {*used, keep}:
+                if version["metadata"]["name"] not in kept:
                     self._delete(version)
         except KubeError as error:
             engine.warn(f"cannot delete the unused ConfigMaps of {self.family}: {error}")
@@ -77,6 +90,30 @@ class CodeStore:
         """Delete all versions. Running Pods have their own copy. Idempotent. Raises KubeError."""
         for version in self._versions():
             self._delete(version)
+
+    def _find_own(self, name: str) -> Object | None:
+        existing = self.api.find(self._path(name))
+        if existing is not None and (owner := owner_of(existing)) not in self.owners:
+            raise OwnershipError(
+                f"cannot write ConfigMap {name}",
+                cause=f"it belongs to {owner}" if owner else f"it exists, and has no {OWNER_ANNOTATION} annotation",
+                remedy="Delete the ConfigMap, or choose another name for the instance.",
+            )
+        return existing
+
+    def _metadata(self, labels: Mapping[str, str]) -> Object:
+        return {"labels": {**labels, FAMILY_LABEL: self.family}, "annotations": {OWNER_ANNOTATION: self.owners[0]}}
+
+    def _replace(
+        self, name: str, existing: Object | None, files: Mapping[str, bytes], labels: Mapping[str, str]
+    ) -> None:
+        if existing is not None:
+            if _files_of(existing) == files:
+                return
+            self._delete(existing)
+        data = {file: b64encode(content).decode() for file, content in files.items()}
+        body = {"metadata": {**self._metadata(labels), "name": name}, "immutable": True, "binaryData": data}
+        self.api.create(self._path(), {"apiVersion": "v1", "kind": "ConfigMap", **body})
 
     def _versions(self) -> list[Object]:
         found = self.api.items(self._path(), {"labelSelector": f"{FAMILY_LABEL}={self.family}"}, metadata_only=True)
@@ -129,9 +166,19 @@ def _files_of(config_map: Object) -> dict[str, bytes]:
     return {name: b64decode(content) for name, content in data.items()} if config_map.get("immutable") else {}
 
 
+def _with_bytecode(versions: set[str]) -> set[str]:
+    """Return the names of all ConfigMaps of the `versions`."""
+    return versions | {bytecode_name(name, part) for name in versions for part in PARTS}
+
+
+def _pod_of(item: Object) -> Object:
+    """Return a Pod itself, or the Pod template of a workload."""
+    spec: Object = item.get("spec") or {}
+    template = spec.get("jobTemplate") or spec.get("template")
+    return _pod_of(template) if template else item
+
+
 def _mounted_code(item: Object) -> list[str]:
     """Return the names of the ConfigMaps with code that a Pod, or a workload's Pod template, mounts."""
-    spec: Object = item.get("spec") or {}
-    if template := spec.get("jobTemplate") or spec.get("template"):
-        return _mounted_code(template)
+    spec: Object = _pod_of(item).get("spec") or {}
     return [volume["configMap"]["name"] for volume in spec.get("volumes") or () if volume["name"] == CODE_VOLUME]
