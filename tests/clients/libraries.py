@@ -114,7 +114,17 @@ def _install_java(folder: Path) -> None:
     _run("mvn", "--batch-mode", "--strict-checksums", copy, f"-DoutputDirectory={folder}", cwd=HERE / "java")
     found = {f"{hashlib.sha256(jar.read_bytes()).hexdigest()}  {jar.name}" for jar in folder.iterdir()}
     assert found == set((HERE / "java" / "jars.sha256").read_text().splitlines()), "\n".join(sorted(found))
-    _run("javac", "--release", "25", "-cp", f"{folder}/*", "-d", folder, "Workload.java", cwd=HERE / "java")
+    _run(
+        "javac",
+        "--release",
+        "25",
+        "-cp",
+        f"{folder}/*",
+        "-d",
+        folder,
+        *(HERE / "java").glob("*.java"),
+        cwd=HERE / "java",
+    )
 
 
 def _run(*command: str | Path, cwd: Path) -> None:
