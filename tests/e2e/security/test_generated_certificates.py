@@ -164,3 +164,35 @@ def test_killed_rotation_of_a_shared_ca_resumes_while_clients_write(sandbox: San
     assert not set(presented.values()) & set(served_certificates(kube, namespace).values())
     assert instance.containers() == containers
     replication_probe.eventually_ready(kube, namespace, "orders", 1, 3)
+
+
+def test_each_key_is_added_to_a_running_instance_and_reverted(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
+    namespace, instance, pod = sandbox.namespace, Instance(sandbox), "sessions-s0-0"
+    spire = Authority(tmp_path)
+    kube.create_namespace(namespace)
+    kube.create("secrets", namespace, {"metadata": {"name": "spire"}, "stringData": {"ca.crt": spire.pem}})
+    stack = sandbox.stack(config=replication.small(replication.FAILOVER, replicas=1, persistence={"size": "64Mi"}))
+    stack.up()
+    primary = replication_probe.assert_ready(kube, namespace, "sessions", 1, 3).primary
+    probe.command(kube, namespace, primary.pod, "SET kept value")
+
+    client_auth = {"mode": "required", "certificateUser": "URI", "ca": [{"secretName": "spire"}]}
+    tls = {"certificate": {"generate": True}, "clientAuth": client_auth}
+    users = [{"name": WEB, "certificate": True, **ALLOWED}]
+    stack.merge("sessions", networking={"tls": tls}, users=users, allowDowntime=True)
+    stack.up()
+    default = instance.secret("sessions-connection")
+    web = {**default, **spire.secret("web", uri=WEB), "ca.crt": default["ca.crt"]}
+    assert instance.user(pod, web) == WEB
+    assert whoami(instance.connect("sessions-sentinel-0", direct.SENTINEL), web, "sessions-sentinel") == NOBODY
+
+    stack.merge("sessions", networking={"tls": {"certificate": {"generate": True}}}, users=None, allowDowntime=None)
+    stack.up()
+    assert instance.user(pod, web) == NOBODY
+    assert "tls.key" not in instance.secret("sessions-connection")
+
+    stack.merge("sessions", networking=None, allowDowntime=True)
+    stack.up()
+    assert instance.secret("sessions-generated-ca") == instance.secret("sessions-generated-tls") == {}
+    primary = replication_probe.eventually_ready(kube, namespace, "sessions", 1, 3).primary
+    assert probe.command(kube, namespace, primary.pod, "GET kept").strip() == "value"
