@@ -99,10 +99,12 @@ def test_most_accessed_key_is_found_without_an_eviction_policy(env: GroupEnv, tm
     def names_the_key() -> bool:
         with env.group.client(FIRST) as client:
             client.set("celebrity", "v")
-            client.mget(["celebrity"] * 5000)
+            client.mget(["celebrity"] * 5000 + [f"rare:{number}" for number in range(10_000)])
         output = valkeyctl(env.fake, tmp_path, "top", "--keys").stdout
         assert ("hotkeys-top-k" in output) is not is_supported
-        return "celebrity" in output.partition("most accessed keys")[2]
+        table = output.partition("most accessed keys")[2]
+        assert "rare:" not in table
+        return "celebrity" in table
 
     if is_supported:
         eventually(names_the_key)

@@ -41,7 +41,21 @@ def read_hot_keys(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint], co
 
 def _query(client: Client) -> list[dict[bytes, Any]] | None:
     (config,) = raise_errors(client.execute([("CONFIG", "GET", HOT_KEYS_DIRECTIVE)]))
-    if parse_config_get(config).get(HOT_KEYS_DIRECTIVE, "0") == "0":
+    capacity = int(parse_config_get(config).get(HOT_KEYS_DIRECTIVE, "0"))
+    if not capacity:
         return None
     (entries,) = raise_errors(client.execute([("HOTKEYS", "GET")]))
-    return [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in cast("list[list[Any]]", entries)]
+    ranking = [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in cast("list[list[Any]]", entries)]
+    return without_noise(ranking, capacity)
+
+
+def without_noise(ranking: list[dict[bytes, Any]], capacity: int) -> list[dict[bytes, Any]]:
+    """Return the entries that stand out in a ranking of at most `capacity` keys. Pure.
+
+    In a full ranking, a new key inherits the count of the one that it replaces, and half of that is reported. Under
+    an even load, keys that were accessed once therefore all get about the lowest rate.
+    """
+    if len(ranking) < capacity:
+        return ranking
+    lowest = min(entry[b"qps"] for entry in ranking)
+    return [entry for entry in ranking if entry[b"qps"] > 2 * lowest]
