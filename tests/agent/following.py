@@ -132,6 +132,7 @@ class FollowingPods(GroupPods):
         while not stopping.wait(0.05):
             if not (self.root / KEY).exists():
                 self.mount_desired_state()
+            self.fake.stop_deleted_pods()
             with self.starting:
                 for member, pod in list(self.pods.items()):
                     if f"{PODS}/{pod.name}" not in self.fake.objects:

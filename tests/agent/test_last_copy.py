@@ -29,7 +29,7 @@ def test_primary_stops_only_after_its_lagging_replica_has_caught_up(topology: st
         if burst_mb:
             behind = (503, "is a replica that is too far behind its primary")
             eventually(lambda: pods.pods[SECOND].probe("/ready") == behind, pods)
-        pods.api.merge(f"{PODS}/{primary.name}", {"metadata": DELETION})
+        pods.fake.patch(f"{PODS}/{primary.name}", {"metadata": DELETION})
         output = run_prestop_hook(primary, int(TIMEOUT_S))
         assert pods.has_keys(SECOND, {**keys, "last": "write"}), pods.logs()
         assert "with writes paused" in primary.log()
@@ -43,7 +43,7 @@ def test_data_survives_deletion_of_the_replica_during_the_switchover_to_it() -> 
     """The primary's Pod was deleted first, so its hook saw a surviving replica. `FAILOVER` stands in for that hook."""
     with formed_group(NEWEST, LEASE, replicas=1) as (pods, keys), ThreadPoolExecutor(1) as pool:
         for pod in pods.pods.values():
-            pods.api.merge(f"{PODS}/{pod.name}", {"metadata": DELETION})
+            pods.fake.patch(f"{PODS}/{pod.name}", {"metadata": DELETION})
         hook = pool.submit(run_prestop_hook, pods.pods[SECOND], int(TIMEOUT_S))
         eventually(lambda: "prestop: " in pods.pods[SECOND].log(), pods)
         pods.execute(FIRST, "FAILOVER")

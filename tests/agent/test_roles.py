@@ -111,7 +111,7 @@ def test_group_switches_over_and_back_without_loss(mode, monkeypatch):
             cli.switchover(to=FIRST)
 
         # The replica with the lowest ordinal would win a tie.
-        pods.api.merge(f"{PODS}/{pods.pods[SECOND].name}", {"metadata": {"deletionTimestamp": "2099-01-01T00:00:00Z"}})
+        pods.fake.patch(f"{PODS}/{pods.pods[SECOND].name}", {"metadata": {"deletionTimestamp": "2099-01-01T00:00:00Z"}})
         run_prestop(pods, SECOND)
         expected = [("Switchover", *change) for change in ("02", "20", "01", "12")]
         eventually(lambda: len(cli.promotions()) == len(expected), pods)
@@ -143,9 +143,11 @@ def test_primary_is_replaced_after_a_switchover_and_a_blocked_one_is_named(monke
         cli = group_cli(pods, monkeypatch)
         monkeypatch.setattr("valkeyctl.kube.api.client.Api.is_allowed", lambda *_, **__: True)
         replacing = background.submit(cli.replace, FIRST)
-        eventually(lambda: replacing.done() or f"{PODS}/{pods.pods[FIRST].name}" not in pods.fake.objects, pods)
+        path = f"{PODS}/{pods.pods[FIRST].name}"
+        eventually(lambda: replacing.done() or not pods.fake.is_alive(path), pods)
         assert not replacing.done(), replacing.exception()
         pods.kill_pod(FIRST)
+        pods.fake.stop_deleted_pods()
         with pytest.raises(ChangeRefusedError, match="last good copy"):
             cli.replace(SECOND)
         pods.start_pod(FIRST, empty=True)

@@ -108,7 +108,7 @@ def test_hook_does_not_promote_a_terminating_replica(version: str, topology: str
     deletion = {"deletionTimestamp": "2100-01-01T00:00:00Z", "deletionGracePeriodSeconds": 60}
     with formed_group(version, topology) as (pods, _):
         for member in (FIRST, SECOND):
-            pods.api.merge(f"{PODS}/{pods.pods[member].name}", {"metadata": deletion})
+            pods.fake.patch(f"{PODS}/{pods.pods[member].name}", {"metadata": deletion})
         assert "switchover complete" in run_prestop(pods, FIRST), pods.logs()
         assert pods.primaries() == [THIRD]
 

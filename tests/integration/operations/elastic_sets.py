@@ -80,6 +80,7 @@ class ElasticSets(StatefulSets):
     def stop_deleted(self) -> None:
         """Remove the surplus Pods, and kill the servers that have no Pod."""
         with self.lock:
+            self.fake.stop_deleted_pods()
             for member in (Member(shard, ordinal) for shard in self.shards for ordinal in range(MAX_SIZE)):
                 path = f"{PODS}/sessions-{member}"
                 if self._is_due_for_removal(member) and path in self.fake.objects and not self._rejected:
@@ -101,6 +102,7 @@ class ElasticSets(StatefulSets):
         while not self._stop.wait(0.05):
             # A Sentinel disconnects the clients of a server that it reconfigures.
             with self.lock, suppress(valkey.ConnectionError):
+                self.fake.observe_workloads()
                 self.stop_deleted()
                 for shard in self.shards:
                     for ordinal in range(self.size(shard)):
@@ -145,7 +147,7 @@ class ElasticSets(StatefulSets):
         del self._held_until[member]
         self._start(member)
         patch = {"status": {"podIP": self.fleet.servers[member].address}}
-        self.fake.serve("PATCH", f"{PODS}/sessions-{member}", patch)
+        self.fake.serve("PATCH", f"{PODS}/sessions-{member}/status", patch)
 
 
 @contextmanager

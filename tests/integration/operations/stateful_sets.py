@@ -96,6 +96,8 @@ class StatefulSets:
 
     def _run(self) -> None:
         while not self._stop.wait(0.02):
+            self.fake.observe_workloads()
+            self.fake.stop_deleted_pods()
             for member in self.fleet.spec.members:
                 if member in self.gone or f"{PODS}/sessions-{member}" in self.fake.objects:
                     continue

@@ -211,6 +211,7 @@ def test_rollout_fails_if_controller_does_not_observe_generation(
     env: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replacer, "CONTROLLER_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(env.fake, "observe_workloads", lambda: None)
     one = env.fake.objects[f"{SETS}/sessions-s1"]
     one["metadata"]["generation"], one["status"]["observedGeneration"] = 2, 1
     with pytest.raises(UpdateFailedError, match="did not observe sessions-s1"):

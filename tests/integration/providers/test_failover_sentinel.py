@@ -248,7 +248,7 @@ def test_sentinel_is_not_evicted_if_another_dies_during_pdb_wait(env: GroupEnv, 
     with pytest.raises(DeadlineExceededError, match="waiting for sentinel-0 to respond"):
         SentinelMonitorProvider().create({**monitor_inputs(env), "workload_revision": "r2", "timeout_s": 3.0})
     assert refused == [f"{PODS}/sessions-sentinel-2"]
-    assert refused[0] in env.fake.objects
+    assert env.fake.is_alive(refused[0])
 
 
 @pytest.mark.usefixtures("sentinels")
@@ -267,7 +267,7 @@ def test_resumed_sentinel_rollout_neither_continues_nor_succeeds_just_after_a_cr
     pods[2]["status"]["containerStatuses"][0]["lastState"] = {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}
     with pytest.raises(DeadlineExceededError, match=r"sessions-sentinel-2 to run for 60 s.*OOMKilled"):
         SentinelMonitorProvider().update("id", previous, {**previous, "workload_revision": "r2", "timeout_s": 2.0})
-    assert all(f"{PODS}/sessions-sentinel-{ordinal}" in env.fake.objects for ordinal in range(3))
+    assert all(env.fake.is_alive(f"{PODS}/sessions-sentinel-{ordinal}") for ordinal in range(3))
 
 
 def test_sentinel_set_diff_reports_template_label_and_password_changes(

@@ -1,7 +1,7 @@
 """An in-process Kubernetes API server that keeps its objects in a dictionary and serves real HTTP.
 
-It implements what the product uses: objects and collections with resourceVersion and UID, merge patches, preconditions,
-label and field selectors, pagination, watches and discovery.
+It implements what the product uses, and `api_contract.py` has the requests that it must answer like a real server.
+It has no controllers: a test acts as one, with `put`, `patch`, `remove`, `stop_deleted_pods` and `observe_workloads`.
 """
 
 import base64
@@ -17,6 +17,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
+from tests.unit.kube import api_rules as rules
+from tests.unit.kube.api_rules import RejectedError
 from valkeyctl.kube.api.client import READ_TIMEOUT_S
 
 Object = dict[str, Any]
@@ -40,8 +42,10 @@ DISCOVERY: dict[str, list[tuple[str, str]]] = {
     "coordination.k8s.io/v1": [("leases", "Lease")],
 }
 _PATH = re.compile(
-    r"/(?:api/v1|apis/[^/]+/[^/]+)(?:/namespaces/(?P<namespace>[^/]+))?/(?P<plural>[a-z]+)(?:/(?P<name>[^/]+))?$"
+    r"/(?:api/v1|apis/[^/]+/[^/]+)(?:/namespaces/(?P<namespace>[^/]+))?/(?P<plural>[a-z]+)"
+    r"(?:/(?P<name>[^/]+)(?:/(?P<subresource>status|resize|eviction))?)?$"
 )
+_BUILT_IN = re.compile(r"/api/|/apis/([a-z]+|[a-z.]+\.k8s\.io)/")
 
 
 def kubeconfig_for(server: str, cluster: Object | None = None, **user: Any) -> str:
@@ -67,7 +71,6 @@ class FakeApi:
             non-watch request by that many seconds, and None has no effect.
         throttle: Called like `fault`, but before it. A string rejects the request with 429 and that `Retry-After`.
         gateway: Called before `throttle`. A status and headers are returned with an empty body, in place of a response.
-        finalizers: Paths of objects that only get a `deletionTimestamp` when deleted.
         stranded: UIDs of Pods without a kubelet, which only a forced deletion removes.
         budget: Maps a Pod's path to the reason why its eviction is refused, or to "" to allow it.
         admission: Maps the old and new object to the reason why an update or its dry run is refused, or to "".
@@ -86,11 +89,12 @@ class FakeApi:
         self.gateway: Callable[[str, str], tuple[int, dict[str, str]] | None] = lambda _method, _path: None
         self.revoked_tokens: set[str] = set()
         self.denied_verbs: set[str] = set()
-        self.finalizers: set[str] = set()
         self.stranded: set[str] = set()
         self.budget: Callable[[str], str] = lambda _path: ""
         self.admission: Callable[[Object, Object], str] = lambda _known, _changed: ""
         self._version = 0
+        #: The fields of the last server-side apply, by the object's UID and the field manager.
+        self._applied: dict[str, dict[str, rules.Fields]] = {}
         self._connections: list[socket.socket] = []
         self.compacted = 0
         self.cut = 0
@@ -213,7 +217,7 @@ class FakeApi:
         assert not barrier.broken, "the requests were sent one after the other"
 
     def put(self, path: str, body: Object) -> Object:
-        """Store an object directly, as if another client had written it, and return it."""
+        """Store an object as it is, with its status and generation, as if others had written it, and return it."""
         with self._lock:
             match = _PATH.match(path)
             assert match is not None, path
@@ -231,6 +235,11 @@ class FakeApi:
             self.objects[path] = body
             return body
 
+    def patch(self, path: str, patch: Object) -> None:
+        """Merge a patch into an object like `put`, also into the fields that no client can write."""
+        with self._lock:
+            self.put(path, rules.merged(self.objects[path], {"metadata": {}, **patch}))
+
     def remove(self, path: str) -> None:
         """Delete an object directly, as if another client had deleted it. A Pod's dependents go with it."""
         with self._lock:
@@ -245,11 +254,32 @@ class FakeApi:
                 ]:
                     self.remove(dependent)
 
+    def is_alive(self, path: str) -> bool:
+        """Return whether an object exists and is not terminating, as a deleted Pod is at first."""
+        return path in self.objects and "deletionTimestamp" not in self.objects[path]["metadata"]
+
+    def stop_deleted_pods(self) -> None:
+        """Act as the kubelets, which confirm the deletion of each Pod that is not `stranded`."""
+        with self._lock:
+            for path, item in list(self.objects.items()):
+                metadata = item["metadata"]
+                if metadata.get("deletionGracePeriodSeconds") and metadata["uid"] not in self.stranded:
+                    self._store(path, rules.terminating("pods", item, {"gracePeriodSeconds": 0}))
+
+    def observe_workloads(self) -> None:
+        """Act as the controllers of StatefulSets and Deployments, which report the generation that they have seen."""
+        with self._lock:
+            for path, item in list(self.objects.items()):
+                generation = item["metadata"].get("generation")
+                if generation and path.startswith("/apis/apps/"):
+                    self._store(path, rules.merged(item, {"status": {"observedGeneration": generation}}))
+
     def endpoints(self, service: str) -> list[Object]:
         """Return the endpoints in all EndpointSlices of a Service, as kube-proxy combines them."""
         with self._lock:
             stored = [body for _, body in sorted(self.objects.items())]
-        slices = (one for one in stored if _matches_labels(one, f"kubernetes.io/service-name={service}"))
+        query = {"labelSelector": f"kubernetes.io/service-name={service}"}
+        slices = (one for one in stored if rules.matches(one, query))
         return [entry for one in slices for entry in one.get("endpoints") or ()]
 
     def endpoint_pods(self, service: str) -> tuple[str, ...]:
@@ -258,12 +288,10 @@ class FakeApi:
 
     def events(self, collection: str, query: dict[str, str]) -> Iterator[Object]:
         """Yield the watch events of a collection until the watch times out or `cut` changes."""
-        selected = query.get("fieldSelector")
-        labels = query.get("labelSelector")
         until = time.monotonic() + int(query["timeoutSeconds"])
         with self._lock:
             cut, after = self.cut, int(query.get("resourceVersion") or 0)
-            matches = self._list(collection, query)[1]["items"]
+            matches = self._matching(collection, query)
             known = {item["metadata"]["name"] for item in matches}
             if not after:
                 after = self._version
@@ -285,9 +313,10 @@ class FakeApi:
             for event in () if self.stalled else new_events:
                 item = event["object"]
                 name = item["metadata"]["name"]
-                if _matches_fields(item, selected) and _matches_labels(item, labels):
+                if rules.matches(item, query):
+                    has_entered = event["type"] == "MODIFIED" and name not in known
                     known.add(name)
-                    yield event
+                    yield {**event, "type": "ADDED"} if has_entered else event
                 elif name in known:
                     known.remove(name)
                     yield {"type": "DELETED", "object": item}
@@ -319,98 +348,134 @@ class FakeApi:
         parts = urlsplit(target)
         query = {key: values[0] for key, values in parse_qs(parts.query).items()}
         with self._lock:
-            if method == "POST" and parts.path.endswith("/eviction"):
-                return self._evict(parts.path.removesuffix("/eviction"), body or {})
             if body and parts.path.endswith("/selfsubjectaccessreviews"):
                 return 201, {"status": {"allowed": body["spec"]["resourceAttributes"]["verb"] not in self.denied_verbs}}
             if parts.path.endswith("/selfsubjectreviews"):
                 return 201, {"status": {"userInfo": {"username": USERNAME}}}
-            created = self._create_by_name(method, parts.path, query, body or {})
-            return created or self._discover(parts.path) or self._dispatch(method, parts.path, query, body)
+            try:
+                return self._discover(parts.path) or self._dispatch(method, parts.path, query, body or {})
+            except RejectedError as error:
+                return self._status(error.code, str(error), error.reason)
 
-    def _dispatch(self, method: str, path: str, query: dict[str, str], body: Object | None) -> tuple[int, Object]:
+    def _dispatch(self, method: str, path: str, query: dict[str, str], body: Object) -> tuple[int, Object]:
         match = _PATH.match(path)
         if match is None:
-            return self._status(404, f"no path {path}")
-        namespace = match["namespace"]
-        known_namespaces = {p.rpartition("/")[2] for p in self.objects if p.rpartition("/")[0] == "/api/v1/namespaces"}
-        if method == "POST":
-            if namespace and f"/api/v1/namespaces/{namespace}" not in self.objects and known_namespaces:
-                return self._status(404, f'namespaces "{namespace}" not found')
-            assert body is not None
-            full = f"{path}/{body['metadata']['name']}"
-            if full in self.objects:
-                return self._status(409, "exists", "AlreadyExists")
-            return 201, self.put(full, body)
+            raise RejectedError(404, f"no path {path}")
+        subresource = match["subresource"] or ""
+        path = path.removesuffix(f"/{subresource}")
+        is_dry_run = "dryRun" in query
         if match["name"] is None:
-            return self._list(path, query)
-        return self._serve_object(method, path, body, dry="dryRun" in query)
+            return self._post(path, body, dry=is_dry_run) if method == "POST" else self._list(path, query)
+        if method == "PATCH" and "fieldManager" in query:
+            return self._apply(path, body, query["fieldManager"], dry=is_dry_run)
+        if method == "PUT":
+            return self._replace(path, body, subresource, dry=is_dry_run)
+        return self._serve_object(method, path, body, subresource, dry=is_dry_run)
 
-    def _evict(self, path: str, body: Object) -> tuple[int, Object]:
-        refusal = self.budget(path)
-        if refusal and path in self.objects:
+    def _serve_object(self, method: str, path: str, body: Object, subresource: str, *, dry: bool) -> tuple[int, Object]:
+        stored = self._existing(path)
+        if method == "GET":
+            return 200, stored
+        if subresource == "eviction":
+            return self._evict(path, body.get("deleteOptions") or {})
+        if method == "DELETE":
+            return 200, self._store(path, rules.terminating(_plural(path), stored, body), dry="dryRun" in body)
+        patched = rules.resized(stored, body) if subresource == "resize" else rules.merged(stored, body)
+        return self._update(path, patched, subresource, dry=dry)
+
+    def _existing(self, path: str) -> Object:
+        if path not in self.objects:
+            raise RejectedError(404, f"{path} not found", "NotFound")
+        return self.objects[path]
+
+    def _post(self, collection: str, body: Object, *, dry: bool) -> tuple[int, Object]:
+        metadata = body["metadata"]
+        if metadata.get("resourceVersion") and not dry:
+            raise RejectedError(500, "resourceVersion should not be set on objects to be created")
+        name = metadata.get("name") or f"{metadata['generateName'][:58]}{uuid.uuid4().hex[:5]}"
+        return self._create(f"{collection}/{name}", body, dry=dry)
+
+    def _create(self, path: str, body: Object, *, dry: bool) -> tuple[int, Object]:
+        match = _PATH.match(path)
+        assert match is not None, path
+        namespace = match["namespace"]
+        # Most tests store no Namespace, and then every namespace exists.
+        has_namespaces = any(known.rpartition("/")[0] == "/api/v1/namespaces" for known in self.objects)
+        if namespace and has_namespaces and f"/api/v1/namespaces/{namespace}" not in self.objects:
+            raise RejectedError(404, f'namespaces "{namespace}" not found')
+        identity = {"name": match["name"], "namespace": namespace}
+        item = rules.created(match["plural"], rules.merged(body, {"metadata": identity}))
+        if path in self.objects:
+            raise RejectedError(409, "exists", "AlreadyExists")
+        return 201, item if dry else self.put(path, item)
+
+    def _replace(self, path: str, body: Object, subresource: str, *, dry: bool) -> tuple[int, Object]:
+        metadata: Object = body["metadata"]
+        is_lease = _plural(path) == "leases"
+        known = self.objects.get(path, {"metadata": {}}) if is_lease else self._existing(path)
+        # The UID of a deleted Lease conflicts too. Without one, the request creates the Lease.
+        if metadata.get("uid") and metadata["uid"] != known["metadata"].get("uid"):
+            raise RejectedError(409, "Precondition failed: UID in precondition", "Conflict")
+        if path not in self.objects:
+            return self._create(path, body, dry=dry)
+        if is_lease and not metadata.get("resourceVersion"):
+            raise RejectedError(422, "metadata.resourceVersion: must be specified for an update", "Invalid")
+        return self._update(path, body, subresource, dry=dry)
+
+    def _apply(self, path: str, body: Object, manager: str, *, dry: bool) -> tuple[int, Object]:
+        if not body.get("apiVersion") or not body.get("kind"):
+            raise RejectedError(400, "invalid object type", "BadRequest")
+        if stored := self.objects.get(path):
+            others = dict(self._applied.get(stored["metadata"]["uid"], {}))
+            earlier = others.pop(manager, {})
+            status, item = self._update(path, rules.applied(stored, body, earlier, others.values()), dry=dry)
+        else:
+            status, item = self._create(path, body, dry=dry)
+        if not dry:
+            self._applied.setdefault(item["metadata"]["uid"], {})[manager] = rules.fields_of(rules.decoded(body))
+        return status, item
+
+    def _update(self, path: str, body: Object, subresource: str = "", *, dry: bool) -> tuple[int, Object]:
+        stored = self.objects[path]
+        if refusal := self.admission(stored, body):
+            raise RejectedError(403, refusal, "Forbidden")
+        return 200, self._store(path, rules.updated(_plural(path), stored, body, subresource), dry=dry)
+
+    def _evict(self, path: str, options: Object) -> tuple[int, Object]:
+        if refusal := self.budget(path):
             status = self._status(429, "Cannot evict pod as it would violate the pod's disruption budget.")[1]
             cause = {"reason": "DisruptionBudget", "message": refusal}
             # The real server sets the delay only while the budget's status is out of date.
             return 429, {**status, "reason": "TooManyRequests", "details": {"causes": [cause], "retryAfterSeconds": 10}}
-        options: Object = body.get("deleteOptions") or {}
-        return self._serve_object("GET" if options.get("dryRun") else "DELETE", path, options)
+        pod = rules.terminating("pods", self.objects[path], options)
+        evicted = {"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI"}
+        others = [one for one in pod.get("status", {}).get("conditions") or () if one["type"] != evicted["type"]]
+        self._store(path, rules.merged(pod, {"status": {"conditions": [*others, evicted]}}), dry="dryRun" in options)
+        return self._status(201, "evicted")
 
-    def _serve_object(self, method: str, path: str, body: Object | None, *, dry: bool = False) -> tuple[int, Object]:
-        stored = self.objects.get(path)
-        if stored is None:
-            return self._status(404, f"{path} not found", "NotFound")
-        if method == "GET":
-            return 200, stored
-        if method == "DELETE":
-            preconditions = (body or {}).get("preconditions") or {}
-            if preconditions.get("uid", stored["metadata"]["uid"]) != stored["metadata"]["uid"]:
-                return self._status(409, "another uid", "Conflict")
-            awaits_kubelet = stored["metadata"]["uid"] in self.stranded and (body or {}).get("gracePeriodSeconds") != 0
-            if path in self.finalizers or awaits_kubelet:
-                stored["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-            else:
-                self.remove(path)
-            return 200, stored
-        assert body is not None
-        expected_version = body.get("metadata", {}).get("resourceVersion")
-        if expected_version and expected_version != stored["metadata"]["resourceVersion"]:
-            return self._status(409, "the object has been modified", "Conflict")
-        merged = body if method == "PUT" else _merged(stored, body)
-        merged["metadata"] = {**merged["metadata"], "uid": stored["metadata"]["uid"]}
-        refusal = self.admission(stored, merged)
-        written = merged if dry or refusal else self.put(path, merged)
-        return self._status(403, refusal, "Forbidden") if refusal else (200, written)
+    def _store(self, path: str, item: Object, *, dry: bool = False) -> Object:
+        """Store the new state of an existing object, and return it. Only a change gets a new resourceVersion."""
+        if dry or item == self.objects[path]:
+            return item
+        if rules.is_finalized(item):
+            self.remove(path)
+            return item
+        return self.put(path, {**item, "metadata": dict(item["metadata"])})
 
-    def _create_by_name(self, method: str, path: str, query: dict[str, str], body: Object) -> tuple[int, Object] | None:
-        """Handle creation by server-side apply, or by PUT for a Lease. Return None for other requests.
-
-        A PUT that carries the UID of a deleted Lease conflicts instead of recreating it.
-        """
-        if method == "PATCH" and "fieldManager" in query and path not in self.objects:
-            return 201, self.put(path, body)
-        if "fieldManager" in query and self.objects.get(path, {}).get("endpoints") not in (None, body.get("endpoints")):
-            return self._status(409, "conflict with another field manager: .endpoints", "Conflict")
-        if method != "PUT" or "/leases/" not in path:
-            return None
-        metadata: Object = body["metadata"]
-        if path in self.objects:
-            message = "metadata.resourceVersion: must be specified for an update"
-            return None if metadata.get("resourceVersion") else self._status(422, message, "Invalid")
-        if metadata.get("uid"):
-            return self._status(409, "Precondition failed: UID in precondition", "Conflict")
-        return 201, self.put(path, body)
+    def _matching(self, collection: str, query: dict[str, str]) -> list[Object]:
+        stored = (item for path, item in sorted(self.objects.items()) if path.rpartition("/")[0] == collection)
+        return [item for item in stored if rules.matches(item, query)]
 
     def _list(self, path: str, query: dict[str, str]) -> tuple[int, Object]:
-        items = [o for p, o in sorted(self.objects.items()) if p.rpartition("/")[0] == path]
-        items = [
-            o
-            for o in items
-            if _matches_labels(o, query.get("labelSelector")) and _matches_fields(o, query.get("fieldSelector"))
-        ]
+        rules.require_selectable(_plural(path), query)
+        items = self._matching(path, query)
         start, limit = int(query.get("continue") or 0), int(query.get("limit") or 0) or len(items)
         more = {"continue": str(start + limit)} if start + limit < len(items) else {}
-        return 200, {"metadata": more, "items": items[start : start + limit]}
+        page = items[start : start + limit]
+        if _BUILT_IN.match(path):
+            # Only the items of custom resources have their type.
+            page = [{key: value for key, value in item.items() if key not in {"apiVersion", "kind"}} for item in page]
+        return 200, {"metadata": more, "items": page}
 
     def _discover(self, path: str) -> tuple[int, Object] | None:
         if path == "/apis":
@@ -430,40 +495,7 @@ class FakeApi:
         return code, {"kind": "Status", "message": message, "reason": reason, "code": code}
 
 
-def _merged(known: Any, patch: Any) -> Any:
-    if not isinstance(patch, dict):
-        return patch
-    result = dict(known) if isinstance(known, dict) else {}
-    for key, value in patch.items():
-        if value is None:
-            result.pop(key, None)
-        else:
-            result[key] = _merged(result.get(key), value)
-    return result
-
-
-def _matches_labels(item: Object, selector: str | None) -> bool:
-    labels = item["metadata"].get("labels") or {}
-    if one_of := re.fullmatch(r"(\S+) in \((.*)\)", selector or ""):
-        return labels.get(one_of[1]) in one_of[2].split(",")
-    for term in (selector or "").split(","):
-        key, has_value, value = term.partition("=")
-        if key.startswith("!"):
-            if key[1:] in labels:
-                return False
-        elif key and (key not in labels or (has_value and labels[key] != value)):
-            return False
-    return True
-
-
-def _matches_fields(item: Object, selector: str | None) -> bool:
-    for term in (selector or "").split(","):
-        path, has_value, value = term.partition("=")
-        actual: Any = item
-        for part in path.removesuffix("!").split(".") if has_value else []:
-            actual = (actual or {}).get(part)
-        if isinstance(actual, bool):
-            actual = str(actual).lower()
-        if has_value and (actual == value) == path.endswith("!"):
-            return False
-    return True
+def _plural(path: str) -> str:
+    match = _PATH.match(path)
+    assert match is not None, path
+    return match["plural"]

@@ -18,6 +18,9 @@ def uid(fake: FakeApi) -> str:
 
 def test_eviction_deletes_pod_and_is_idempotent(api: Api, fake: FakeApi, uid: str) -> None:
     assert evict(api, "valkey", "sessions-s0-1", uid=uid) == ""
+    assert "deletionTimestamp" in fake.objects[PATH]["metadata"]
+    assert evict(api, "valkey", "sessions-s0-1", uid=uid) == "", "already terminating"
+    fake.stop_deleted_pods()
     assert PATH not in fake.objects
     assert ("POST", f"{PATH}/eviction") in fake.seen
     assert evict(api, "valkey", "sessions-s0-1", uid=uid) == "", "already deleted"
@@ -26,8 +29,9 @@ def test_eviction_deletes_pod_and_is_idempotent(api: Api, fake: FakeApi, uid: st
 def test_pod_with_another_uid_is_not_deleted(api: Api, fake: FakeApi, uid: str) -> None:
     assert evict(api, "valkey", "sessions-s0-1", uid="another") == ""
     delete_pod(api, "valkey", "sessions-s0-1", uid="another")
-    assert PATH in fake.objects
+    assert fake.is_alive(PATH)
     delete_pod(api, "valkey", "sessions-s0-1", uid=uid)
+    fake.stop_deleted_pods()
     assert PATH not in fake.objects
     delete_pod(api, "valkey", "sessions-s0-1", uid=uid)
 

@@ -175,7 +175,7 @@ def test_throttled_eviction_waits_and_leaves_the_decision_to_the_caller(api: Api
     uid = fake.put(POD, pod(0, 1))["metadata"]["uid"]
     throttle_next(fake, "4")
     assert "throttles" in evict(api, "valkey", "sessions-s0-1", uid=uid)
-    assert (POD in fake.objects, clock.now) == (True, 4)
+    assert (fake.is_alive(POD), clock.now) == (True, 4)
     assert evict(api, "valkey", "sessions-s0-1", uid=uid) == ""
 
 

@@ -78,7 +78,8 @@ def world(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> World:
     monkeypatch.setattr(secret_distribution, "PodAcls", lambda *_: world.acls)
     monkeypatch.setattr(secret_distribution, "ACCEPT_TIMEOUT_S", 0.0)
     monkeypatch.setattr(agent, "MemberAcls", lambda *_: world.acls)
-    fake.put("/api/v1/namespaces/shop", {})
+    for namespace in ("valkey", "shop"):
+        fake.put(f"/api/v1/namespaces/{namespace}", {})
     world.put("sessions-auth", {"password": PASSWORD})
     world.put("sessions-sentinel", {"password": "for-sentinels"})
     world.put("logins", {"current": "new", "previous": "old"})

@@ -86,7 +86,7 @@ def test_failed_update_leaves_the_agents_no_consent(api: Api, fake: FakeApi) -> 
     fake.put(path, {"metadata": {"annotations": {DATA_LOSS_ANNOTATION: "sessions-s0-0"}}, "spec": {}})
     with pytest.raises(InterruptedError):
         update(api, approved(SPEC, Loss.LOST_DATA), fails=True)
-    assert DATA_LOSS_ANNOTATION not in fake.objects[path]["metadata"]["annotations"]
+    assert DATA_LOSS_ANNOTATION not in fake.objects[path]["metadata"].get("annotations", {})
 
 
 def test_pulumi_state_keeps_a_line_used_if_the_status_is_lost(fake: FakeApi) -> None:

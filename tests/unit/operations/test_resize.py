@@ -53,13 +53,6 @@ class KilledError(Exception):
     pass
 
 
-class ResizingApi(FakeApi):
-    """An API server with `pods/resize`. It changes only the Pod's spec."""
-
-    def _dispatch(self, method: str, path: str, query: dict[str, str], body: Object | None) -> tuple[int, Object]:
-        return super()._dispatch(method, path.removesuffix("/resize"), query, body)
-
-
 @dataclass
 class World(Clock, Operation):
     """One shard. The kubelets act while the update sleeps, unless `stuck` has a condition for their Pod."""
@@ -150,7 +143,7 @@ class World(Clock, Operation):
 
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    world = World(ResizingApi())
+    world = World(FakeApi())
     monkeypatch.setattr(execute, "read_servers", world.read_servers)
     yield world
     world.fake.close()

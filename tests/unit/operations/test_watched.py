@@ -62,6 +62,7 @@ def test_evicted_pod_is_remembered_after_its_deletion(fake: FakeApi, watched: Wa
     fake.put(f"{PODS}/{SECOND}", pod(0, 1, phase="Failed", reason="Evicted"))
     fake.remove(f"{PODS}/{SECOND}")
     evict(watched.api, "valkey", FIRST, uid=watched.pods()[0]["metadata"]["uid"])
+    fake.stop_deleted_pods()
     await_view(fake, watched)
     assert names(watched) == []
     assert list(map(name_of, watched.evicted_pods())) == [SECOND]
@@ -85,7 +86,8 @@ def test_reads_include_the_writes_of_this_process(fake: FakeApi, watched: Watche
     fake.stalled = True
     api = watched.api.with_retries(1)
     evict(api, "valkey", FIRST, uid=watched.pods()[0]["metadata"]["uid"])
-    assert [names(watched), names(watched)] == [[], []]
+    for _ in range(2):
+        assert "deletionTimestamp" in watched.pods()[0]["metadata"]
     scale(api, "valkey", watched.workloads()[0], 3)
     assert len(watched.existing_members()) == 3
 

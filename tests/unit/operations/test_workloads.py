@@ -61,6 +61,7 @@ def test_outdated_pod_is_replaced_by_its_deployment_once_the_budget_allows(fake:
     fake.budget = lambda _path: ""
     assert remove_pod(fake)
     assert not fake.objects[DEPLOYMENT]["spec"]["paused"]
+    fake.stop_deleted_pods()
     assert POD in fake.objects, "an evicted Pod would be recreated from the old template"
 
 
@@ -77,6 +78,7 @@ def test_deployment_is_paused_again_if_its_controller_does_not_act(
 def test_crashing_pod_of_the_current_template_is_deleted(fake: FakeApi) -> None:
     store(fake, deployment(0), deployment_pod(0))
     assert remove_pod(fake, not_running=True)
+    fake.stop_deleted_pods()
     assert POD not in fake.objects
     assert fake.objects[DEPLOYMENT]["spec"]["paused"]
 

@@ -25,6 +25,7 @@ def orphan_sentinels(fake: FakeApi) -> None:
 
 
 def pods(fake: FakeApi) -> list[str]:
+    fake.stop_deleted_pods()
     return sorted(path.rpartition("/")[2] for path in fake.objects if path.startswith(PODS))
 
 

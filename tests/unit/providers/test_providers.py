@@ -138,7 +138,7 @@ def test_preflight_manages_config_maps_and_lease_for_agents(fake: FakeApi) -> No
     news = props(fake, objects=OBJECTS)
     PreflightProvider().create(news)
     assert fake.objects[STATUS].get("data") == {"original": "true"}
-    assert fake.objects[DESIRED_STATE].get("data") == {}
+    assert "data" not in fake.objects[DESIRED_STATE]
     assert not fake.objects[LEASE]["spec"]["holderIdentity"]
     owners = {
         fake.objects[path]["metadata"]["annotations"]["valkeyctl/owner"] for path in (STATUS, DESIRED_STATE, LEASE)

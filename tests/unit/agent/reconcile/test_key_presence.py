@@ -29,7 +29,7 @@ def fake() -> Iterator[FakeApi]:
 
 
 def status_data(fake: FakeApi) -> dict[str, str]:
-    return fake.objects[STATUS]["data"]
+    return fake.objects[STATUS].get("data", {})
 
 
 def make_reporter(fake: FakeApi, *, persistent: bool = True) -> KeyPresenceReporter:
