@@ -1,5 +1,6 @@
 """Entry point of the `valkeyctl` command and of `python -m valkeyctl`."""
 
+import atexit
 import errno
 import gc
 import os
@@ -15,6 +16,7 @@ _GC_THRESHOLD = 200_000
 def main() -> None:
     """Run the CLI. Exit with status 2 on an OSError, because `--exit-code` reserves 1 for an unhealthy instance."""
     gc.set_threshold(_GC_THRESHOLD)
+    atexit.register(gc.freeze)  # Otherwise Python collects every class and module before it exits.
     try:
         try:
             app(prog_name="valkeyctl")

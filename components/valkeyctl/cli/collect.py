@@ -32,6 +32,7 @@ from valkeyctl.cli.memory import (
 )
 from valkeyctl.cli.moving import bootstrap_conditions, moved_conditions
 from valkeyctl.cli.placement import eviction_commands, partition_advice, partition_warning, with_remedy
+from valkeyctl.cli.roles.group import desired_group, observe_group
 from valkeyctl.cli.roles.history import LastPromotion, last_promotion
 from valkeyctl.cli.rollout import canary_conditions, with_volume_changes
 from valkeyctl.cli.volumes import expansion_conditions
@@ -78,18 +79,13 @@ from valkeyctl.kube.pods.state import NO_WORKLOAD_REASONS, PodState, mark_lost_n
 from valkeyctl.kube.records.desired_state import (
     ClusterSection,
     DesiredCluster,
-    DesiredGroup,
-    ReplicationSection,
     read_desired_state,
 )
 from valkeyctl.kube.records.overrides import Override, read_overrides
 from valkeyctl.kube.records.status import (
     InstanceStatus,
-    recorded_primary,
-    replication_spec,
 )
-from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
-from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of, trusted_sentinel_config
+from valkeyctl.kube.sentinels import SentinelAccess
 from valkeyctl.operations.inputs.advisories import advisory_warnings
 from valkeyctl.operations.observe.limits import PodLimits, read_limits
 from valkeyctl.operations.observe.overrides import in_force
@@ -452,35 +448,10 @@ def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _StatusObservation
     return _StatusObservation(report(spec, view), pods, zones, view.outcomes, todo, rows)
 
 
-def _as_group(found: FoundInstance) -> DesiredGroup:
-    # The workloads name the topology. The status may be missing, or lack its section.
-    return replace(found.desired, replication=found.desired.replication or ReplicationSection()).as_group
-
-
-def observe_group(
-    found: FoundInstance, dialer: Dialer, transport: str
-) -> tuple[ReplicationObservation, SentinelAccess | None]:
-    """Query a replication group's servers, and its Lease or Sentinels. Also returns the access to the latter."""
-    desired = _as_group(found)
-    watch = trusted_sentinel_config(desired.replication.monitored_by, found.namespace, found.instance)
-    members = desired.members_in(found.namespace, found.instance)
-    access = None if watch is None else sentinel_access_of(watch, members, found.api, transport, dialer.credentials)
-    observed = observe_replication_group(
-        replication_spec(desired, found.instance, found.status),
-        found.discovery,
-        dialer,
-        timeout_s=STATUS_TIMEOUT_S,
-        sentinel_access=access,
-        uses_lease=desired.replication.automatic_failover_s is not None,
-        recorded=recorded_primary(found.status),
-    )
-    return observed, access
-
-
 def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _StatusObservation:
     api = found.api
     discovery = found.discovery
-    desired = _as_group(found)
+    desired = desired_group(found)
     uses_lease = desired.replication.automatic_failover_s is not None
     observed, access = observe_group(found, dialer, transport)
     pods, zones = _with_nodes(discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(access)])

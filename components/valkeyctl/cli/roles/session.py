@@ -17,7 +17,7 @@ from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Dialer
-from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ChangeRefusedError, UnreachableError
 from valkeyctl.dataplane.model import ClusterSpec, Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
@@ -32,10 +32,9 @@ from valkeyctl.kube.leases.reconcile import Lease, hold
 from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.history import EntryKind, HistoryEntry, append_history
-from valkeyctl.operations.inputs.session import REPLY_TIMEOUT_S
 from valkeyctl.operations.plan.rollout_model import ObservedCluster, ObservedGroup, ObservedInstance, Pods, rollout_pods
 from valkeyctl.operations.plan.switchover import TargetPlanner
-lazy from valkeyctl.cli.collect import observe_group
+lazy from valkeyctl.cli.roles.group import observe_group
 
 
 class _Output(Operation):
@@ -182,7 +181,7 @@ def open_session(found: FoundInstance, transport: str) -> Generator[Session]:
         author = background.submit(found.api.username)
         snapshot = background.submit(_read_objects, found)
         dialer = found.dialer(transport)
-        with ConnectionPool(dialer, timeout_s=REPLY_TIMEOUT_S) as pool:
+        with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
             yield Session(found, snapshot.result(), transport, dialer, pool, author.result(), _Output(), background)
 
 

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import DNS_CACHE_S, Endpoint, Member, join_names
 from valkeyctl.dataplane.placement.primaries import majority_switchovers
 from valkeyctl.dataplane.placement.spread import ShardRoles
-from valkeyctl.dataplane.wait import POLL_S, Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, Poll
 from valkeyctl.kube.avoided_nodes import read_cordoned_nodes, read_recorded_nodes
 from valkeyctl.kube.labels import REPLICA
 from valkeyctl.kube.leases.reconcile import Lease
@@ -203,7 +203,7 @@ def run_move(session: Session, move: Move, lease: Lease, reason: str) -> None:
     lease.check()
     session.record(EntryKind.SWITCHOVER_REQUESTED, f"from {move.primary} to {move.target}: {reason}")
     _request(session, move, primary)
-    for _ in Poll("the new primary", SETTLE_TIMEOUT_S, POLL_S):
+    for _ in Poll("the new primary", SETTLE_TIMEOUT_S, FAST_POLL_S):
         planner = session.planner(session.observe())
         if planner.primaries.get(move.target.shard) == move.target:
             break
@@ -226,7 +226,7 @@ def run_move(session: Session, move: Move, lease: Lease, reason: str) -> None:
 def _await_eligible(session: Session, move: Move) -> Endpoint:
     """Return the endpoint of the primary once `move` can run. Raises ChangeRefusedError."""
     plan = SwitchoverPlan()
-    for _ in Poll("the target to be eligible", SETTLE_TIMEOUT_S, POLL_S):
+    for _ in Poll("the target to be eligible", SETTLE_TIMEOUT_S, FAST_POLL_S):
         instance = session.observe()
         plan = session.planner(instance).to_member(move.target)
         if plan.moves == (move,):
