@@ -6,7 +6,6 @@ therefore never be part of a digest that the program computes. `valkeyctl/import
 
 import marshal
 import os
-import subprocess
 import sys
 import tempfile
 import threading
@@ -16,6 +15,7 @@ from hashlib import sha256
 from importlib.util import MAGIC_NUMBER
 from pathlib import Path
 
+from valkeyctl import spawn
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.importer import PARTS
 from valkeyctl.providers.bundle.archive import BUNDLE_FILE, PACKAGE, bundle_content, read_cache, write_cache
@@ -69,18 +69,19 @@ def compile_modules(bundle: bytes) -> dict[str, bytes]:
     with tempfile.TemporaryDirectory() as directory:
         file = Path(directory, BUNDLE_FILE)
         file.write_bytes(bundle)
+        output = Path(directory, "modules")
         # The empty cache makes the standard library look as it does in the stock image.
         environment = {**os.environ, "PYTHONPATH": str(file), "PYTHONPYCACHEPREFIX": directory}
         # Without columns, a traceback still has its lines, and the bytecode is a sixth smaller.
-        command = [sys.executable, "-B", "-P", "-S", "-X", "no_debug_ranges", str(_COMPILER)]
+        command = [sys.executable, "-B", "-P", "-S", "-X", "no_debug_ranges", str(_COMPILER), str(output)]
         try:
-            result = subprocess.run(command, env=environment, capture_output=True, timeout=_TIMEOUT_S, check=False)
-        except (OSError, subprocess.TimeoutExpired) as error:
+            result = spawn.run(command, environment, timeout_s=_TIMEOUT_S)
+        except OSError as error:
             raise _compile_error(str(error)) from error
-    if result.returncode:
-        last_line = result.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise _compile_error(last_line or f"exit code {result.returncode}")
-    return marshal.loads(result.stdout)  # noqa: S302 - the output of our own script
+        if result.returncode:
+            last_line = result.stderr.strip().rpartition("\n")[2]
+            raise _compile_error(last_line or f"exit code {result.returncode}")
+        return marshal.loads(output.read_bytes())  # noqa: S302 - the output of our own script
 
 
 def pack_modules(modules: dict[str, bytes]) -> Bytecode:

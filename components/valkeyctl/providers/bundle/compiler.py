@@ -1,6 +1,7 @@
-"""A script that imports the agent from its bundle, and prints the bytecode of each module that this needed.
+"""A script that imports the agent from its bundle, and saves the bytecode of each module that this needed.
 
-`bytecode.py` runs it in a new interpreter. The output is a marshaled dictionary of `.pyc` files by module name.
+`bytecode.py` runs it in a new interpreter. The file that its argument names gets a marshaled dictionary of `.pyc`
+files by module name.
 The script imports no more than a Pod does before it has bytecode, because such a module would be left out.
 """
 
@@ -40,4 +41,5 @@ if __name__ == "__main__":
     main = import_module("valkeyctl.agent.main")
     for attribute in dir(main):
         getattr(main, attribute)  # This resolves the lazy imports of all topologies and failover modes.
-    sys.stdout.buffer.write(marshal.dumps(compiler.modules))
+    with open(sys.argv[1], "wb") as output:  # noqa: PTH123 - `pathlib` would be left out
+        marshal.dump(compiler.modules, output)
