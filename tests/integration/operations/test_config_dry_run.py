@@ -94,7 +94,8 @@ def test_newer_server_judges_what_the_catalog_lacks(
 ) -> None:
     monkeypatch.delitem(SETTINGS["9.2"], "lazyfree-lazy-expire")
     monkeypatch.setitem(SETTINGS["9.2"], "log-format", "enum legacy")
-    # The real server lacks the forkless directives, which the default of a newer version would set.
+    # The real server lacks the directives that the defaults of a newer version would set.
+    monkeypatch.setattr(render, "DEFAULTS_SINCE_9_2", {})
     monkeypatch.setattr(render, "forkless_defaults", lambda *_: {})
     node = DryRunNode(fake, real_server(NEWEST, tmp_path))
     args = ClusterArgs(persistence=False, version="9.3.2", config=config)

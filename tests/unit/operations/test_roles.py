@@ -11,6 +11,7 @@ from tests.support.operation import ProgressLog
 from tests.unit.dataplane.cluster import views as cluster_views
 from tests.unit.dataplane.replication.views import DOWN, SPEC, A, B, C, change, formed, unreachable
 from tests.unit.operations.rollout_world import pod_of, spec_of
+from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.roles.switchover import require_no_obstacle
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Member
@@ -89,15 +90,16 @@ def test_switchover_off_a_node_skips_the_replicas_there(view):
 
 
 def test_refusal_says_how_to_lift_the_avoidance_of_a_node(view):
-    session = SimpleNamespace(is_cluster=False, found=SimpleNamespace(instance="cache"))
+    found = FoundInstance(None, "shop", "cache", None, None, "replica", "", RELEASE)
+    session = SimpleNamespace(is_cluster=False, found=found)
 
     def remedy(plan):
         with pytest.raises(ChangeRefusedError) as raised:
             require_no_obstacle(session, plan)
         return raised.value.remedy
 
-    assert "override end cache node/b`" in remedy(planner(view, avoided="b").to_member(B))
-    assert "override end cache node/b`" in remedy(planner(view, avoided="bc").from_primaries([0]))
+    assert "override end cache -n shop node/b`" in remedy(planner(view, avoided="b").to_member(B))
+    assert "override end cache -n shop node/b`" in remedy(planner(view, avoided="bc").from_primaries([0]))
     assert "override" not in remedy(planner(change(view, B, link=DOWN), avoided="b").to_member(B))
     assert "override" not in remedy(planner(view, dict.fromkeys(NODES, "a"), "a").off_node("a"))
 

@@ -104,7 +104,7 @@ BAD: Cases = {
         "single-line ACL file": one(files({"users": "user default on nopass ~* +@all"}), "users allows user"),
     },
     "application-users": {
-        "all commands": one(with_user("~* +@all"), "not approved for applications: acl|deluser"),
+        "all commands": one(with_user("~* +@all"), "not approved for applications: acl|delrole, acl|deluser"),
         "nopass": one(with_user("~* +@read", nopass=True), "user app needs no password"),
         "allowed after the denial": one(with_user("+@all -@admin +CONFIG|set"), ": config|set"),
         "container command": one(with_user("+cluster"), "cluster|addslots"),
