@@ -4,6 +4,7 @@ import json
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -28,9 +29,11 @@ from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import REVISION_ANNOTATION
+from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.operations.inputs.props import SentinelInputs, decode_props
+from valkeyctl.operations.inputs.session import kube_client
 from valkeyctl.operations.steps.progress import UpdateFailedError
-from valkeyctl.operations.steps.rollout.sentinels import sentinel_set_of
+from valkeyctl.operations.steps.rollout.sentinels import SentinelAuthCheck
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
@@ -314,7 +317,9 @@ def test_sentinel_set_diff_reports_template_label_and_password_changes(
         env.group.execute(member, "ACL", "SETUSER", "_operator", "on", ">manages", "+acl|list")
     env.fake.put("/api/v1/namespaces/valkey/secrets/sessions-system", secret_object({"_operator": "manages"}))
     env.group.execute(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
-    with sentinel_set_of(decode_props(SentinelInputs, current)).connect() as connections:
+    inputs = decode_props(SentinelInputs, current)
+    discovery = SentinelDiscovery(kube_client(inputs), inputs.namespace, inputs.set_name, inputs.port)
+    with closing(SentinelAuthCheck(discovery, inputs)) as connections:
         assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]
 
 

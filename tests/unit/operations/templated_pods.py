@@ -110,7 +110,7 @@ class Shard(MemberDiscovery):
 
 def check(canary: Canary, observed: ObservedCanaries) -> None:
     """Raise the failure of a new Pod, as each pass of an update does."""
-    if failure := canary.failure(observed):
+    if failure := canary.state(observed).failure():
         raise failure.as_error()
 
 

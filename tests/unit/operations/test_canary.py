@@ -82,7 +82,7 @@ def pending(
     observed = observe_canaries(shard, pods or shard.states())
     check(canary, observed)
     canary.record_results(observed)
-    hold = wait_before(step, servers, rollout_pods(observed.pods), canary.waits(observed))
+    hold = wait_before(step, servers, rollout_pods(observed.pods), canary.state(observed).waits())
     if hold is None:
         return ""
     assert isinstance(hold, Hold)
@@ -93,7 +93,7 @@ def pending(
 def next_step(shard: Shard, primary: int) -> RolloutStep:
     servers: Any = Servers(primary=primary)
     observed = shard.observe()
-    return plan_rollout(servers, rollout_pods(observed.pods), RolloutOptions(), shard.begin().waits(observed))
+    return plan_rollout(servers, rollout_pods(observed.pods), RolloutOptions(), shard.begin().state(observed).waits())
 
 
 def preview(shard: Shard, planned: Object, min_ready_s: int = 60, taken_back: tuple[FieldPath, ...] = ()) -> list[str]:

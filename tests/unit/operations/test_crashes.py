@@ -32,7 +32,7 @@ def in_rollout() -> Shard:
 
 
 def verdict(shard: Shard, canary: Canary) -> Hold | Refuse | None:
-    return canary.waits(shard.observe()).crash
+    return canary.state(shard.observe()).waits().crash
 
 
 @pytest.mark.parametrize(
@@ -63,12 +63,12 @@ def test_new_release_must_stay_ready_even_without_a_rollout() -> None:
     canary = shard.begin()
     canary.deadline.stall_timeout_s = 0
     with pytest.raises(DeadlineExceededError, match=r"timed out .* Ready for 135 s .* the previous release"):
-        canary.wait(shard.members, SILENT, tries_code=True)
+        canary.wait(shard.members, SILENT, proves_code=True)
     shard.crash(0, restarted())
     with pytest.raises(BlockedError, match="sessions-s0-0 has crashed"):
-        canary.wait(shard.members, SILENT, tries_code=True)
+        canary.wait(shard.members, SILENT, proves_code=True)
     shard.create(0, 135)
-    assert not canary.wait(shard.members, SILENT, tries_code=True)
+    assert not canary.wait(shard.members, SILENT, proves_code=True)
 
 
 def transformed() -> Object:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -18,6 +18,7 @@ from valkeyctl.operations.plan.rollout_model import ObservedCluster
 from valkeyctl.operations.steps.rollout.canary import Canary
 from valkeyctl.operations.steps.rollout.replacer import PodReplacer
 from valkeyctl.operations.steps.rollout.temporary_replicas import NoRoomError
+from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 
 REPLICA, EXTRA = Member(0, 1), Member(0, 2)
 DOWN = ReplicaLink(up=False, syncing=False, was_up=False)
@@ -41,9 +42,11 @@ def watch_pods(deadline: Deadline, mode: ExtraCopyMode, terminating: Sequence[Me
     rollout = simulate_rollout(spec_of(1, 2))
     desired = SpecOverrides(temporary_replicas=1).apply_to(AssignmentInputs(replicas=1, extra_copy=mode))
     pods = [replace(pod, outdated=False, terminating=member in terminating) for member, pod in rollout.pods.items()]
-    replacer = PodReplacer(
-        Mock(desired=desired), Mock(), Mock(deadline=deadline), Mock(), Canary(Mock(evicted_pods=list), deadline), pods
-    )
+    discovery = Mock(pods=list, workloads=list, evicted_pods=list)
+    session = Mock(desired=desired, discovery=discovery)
+    replacer = PodReplacer(session, Mock(), Mock(deadline=deadline), Mock(), Canary(discovery, deadline))
+    with patch.object(VolumeReplacer, "read_pods", return_value=pods):
+        replacer.maintain()
     replacer.watch(ObservedCluster(rollout.spec, rollout.world.view(), desired.extra_members), members_missing=False)
 
 

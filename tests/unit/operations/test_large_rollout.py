@@ -185,7 +185,7 @@ class LargeCluster(ServerRollout[ClusterSpec, ClusterView, Action]):
         instance.pending_work.return_value = PendingWork(frozenset(self._down()))
         return cast("ObservedInstance", instance)
 
-    def _switch_over(self, primaries: Mapping[int, int], view: ClusterView) -> None:  # noqa: ARG002
+    def _switch_over(self, primaries: Mapping[int, int]) -> None:
         self.primaries.update(primaries)
 
 

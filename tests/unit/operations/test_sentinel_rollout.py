@@ -81,11 +81,11 @@ def reports(**overrides: Monitored | None) -> dict[Member, Monitored]:
 def test_next_step_follows_pod_states_and_sentinel_reports(
     states: dict[Member, PodState], reported: dict[Member, Monitored], expected: SentinelStep
 ) -> None:
-    assert next_step(THREE, states, reported) == expected
+    assert next_step(states, reported) == expected
 
 
 def test_sentinels_that_monitor_nothing_are_replaced() -> None:
-    assert next_step(THREE, pods(S0), reports(s0={}, s1={}, s2={})) == Replace((S0,))
+    assert next_step(pods(S0), reports(s0={}, s1={}, s2={})) == Replace((S0,))
 
 
 def test_added_sentinels_need_not_monitor_primary_yet() -> None:
@@ -93,37 +93,36 @@ def test_added_sentinels_need_not_monitor_primary_yet() -> None:
     five = (*THREE, sentinel(3), sentinel(4))
     states = {one: pod_of(one, outdated=one in THREE) for one in five}
     reported = {**reports(), sentinel(3): {}, sentinel(4): {}}
-    assert next_step(five, states, reported) == Replace((S2,))
+    assert next_step(states, reported) == Replace((S2,))
     assert not unhealthy_names(reported)
     # A replaced Sentinel has lost its configuration, and the quorum needs it.
     reported[S2] = {}
     waits = Await("waiting for sentinel-2 to monitor a.orders again")
-    assert next_step(five, {**states, S2: pod_of(S2)}, reported) == waits
+    assert next_step({**states, S2: pod_of(S2)}, reported) == waits
 
 
 def test_removed_sentinels_that_are_still_counted_do_not_block() -> None:
     """An instance of another program counts removed Sentinels until its own next update."""
     reported = dict.fromkeys(THREE, names({"a.orders": ""}, voters=5))
-    assert next_step(THREE, pods(S0, S1, S2), reported) == Replace((S2,))
+    assert next_step(pods(S0, S1, S2), reported) == Replace((S2,))
 
 
 def test_unmonitored_name_blocks_rollout_until_ignored() -> None:
     """If agents do not reconcile, `PrimaryAssignment` configures all Sentinels after the rollout."""
     unmonitored = reports(s2={})
-    assert next_step(THREE, pods(S0, S1), unmonitored) == Await("waiting for sentinel-2 to monitor a.orders again")
+    assert next_step(pods(S0, S1), unmonitored) == Await("waiting for sentinel-2 to monitor a.orders again")
     assert unhealthy_names(unmonitored) == dict.fromkeys(("a.orders", "b.carts"), "not all Sentinels monitor it")
-    assert next_step(THREE, pods(S0, S1), unmonitored, ignored_names=unhealthy_names(unmonitored)) == Replace((S1,))
+    assert next_step(pods(S0, S1), unmonitored, ignored_names=unhealthy_names(unmonitored)) == Replace((S1,))
 
 
 def test_single_sentinel_is_replaced_without_waiting() -> None:
-    one = (S0,)
-    assert next_step(one, {S0: pod_of(S0, outdated=True)}, {S0: HEALTHY}) == Replace((S0,))
+    assert next_step({S0: pod_of(S0, outdated=True)}, {S0: HEALTHY}) == Replace((S0,))
 
 
 def test_sentinel_with_old_password_is_replaced_unconditionally() -> None:
-    assert next_step(THREE, pods(), {}, THREE) == Replace((S2,))
-    assert next_step(THREE, pods(s2=pod_of(S2, terminating=True)), {}, (S1, S2)) == Replace((S1,))
-    assert next_step(THREE, pods(s2=pod_of(S2, terminating=True)), reports(s2=None), (S2,)) == Await(
+    assert next_step(pods(), {}, THREE) == Replace((S2,))
+    assert next_step(pods(s2=pod_of(S2, terminating=True)), {}, (S1, S2)) == Replace((S1,))
+    assert next_step(pods(s2=pod_of(S2, terminating=True)), reports(s2=None), (S2,)) == Await(
         "waiting for sentinel-2 to respond"
     )
 
@@ -132,15 +131,15 @@ def test_down_primary_blocks_rollout_until_ignored() -> None:
     """The primary may belong to a paused instance, or crash until the same update fixes it."""
     down = {**HEALTHY, "a.orders": PrimaryStatus(3, down=True)}
     reported = reports(s0=down, s1=down, s2=HEALTHY)  # s2 has just started
-    assert next_step(THREE, pods(S0, S1), reported) == Await(
+    assert next_step(pods(S0, S1), reported) == Await(
         "waiting for sentinel-0 to report a.orders as healthy: the primary is down"
     )
     assert unhealthy_names(reported) == {"a.orders": "the primary is down"}
-    assert next_step(THREE, pods(S0, S1), reported, ignored_names=unhealthy_names(reported)) == Replace((S1,))
+    assert next_step(pods(S0, S1), reported, ignored_names=unhealthy_names(reported)) == Replace((S1,))
     # A Sentinel without a volume forgets a paused instance, but must monitor the other instances again.
     unmonitored = reports(s0=down, s1=down, s2=names({"b.carts": ""}))
-    assert next_step(THREE, pods(S0, S1), unmonitored, ignored_names=("a.orders",)) == Replace((S1,))
-    assert next_step(THREE, pods(S0, S1), reports(s0=down, s1=down, s2={}), ignored_names=("a.orders",)) == Await(
+    assert next_step(pods(S0, S1), unmonitored, ignored_names=("a.orders",)) == Replace((S1,))
+    assert next_step(pods(S0, S1), reports(s0=down, s1=down, s2={}), ignored_names=("a.orders",)) == Await(
         "waiting for sentinel-2 to monitor b.carts again"
     )
     assert not unhealthy_names(reports(s1=down)), "a single Sentinel may itself be partitioned"

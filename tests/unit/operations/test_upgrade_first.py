@@ -9,7 +9,7 @@ from tests.support.budget import examples
 from tests.unit.dataplane.cluster.scenarios import random_subset
 from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES
-from tests.unit.operations.rollout_world import Rollout, pod_of, simulate_rollout, spec_of
+from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
@@ -79,19 +79,14 @@ def test_migration_is_not_deferred_without_minor_version_change() -> None:
 def test_preview_predicts_deferred_migration() -> None:
     rollout = old_cluster(3)
     four, view = spec_from(rollout, 4), rollout.world.view()
-    pods = {m: pod_of(m, phase="Running" if m.shard < 3 else "Absent", outdated=m.shard < 3) for m in four.members}
-    assert migration_waits_for_rollout(four, view, pods, NEW)
-    assert not migration_waits_for_rollout(four, view, pods, "8.1.9"), "same minor version"
-    assert not migration_waits_for_rollout(four, view, pods, ""), "unknown version"
-    assert not migration_waits_for_rollout(spec_from(rollout, 2), view, rollout.pods, NEW), (
-        "a departing shard is drained first"
-    )
-    current = {m: replace(pod, outdated=False) for m, pod in pods.items()}
-    assert not migration_waits_for_rollout(four, view, current, NEW), "no Pod is outdated"
+    assert migration_waits_for_rollout(four, view, NEW)
+    assert not migration_waits_for_rollout(four, view, "8.1.9"), "same minor version"
+    assert not migration_waits_for_rollout(four, view, ""), "unknown version"
+    assert not migration_waits_for_rollout(spec_from(rollout, 2), view, NEW), "a departing shard is drained first"
     # After an interrupted update, the new shard is already running.
     rollout.set_spec(four, NEW)
     rollout.reconcile()
-    assert migration_waits_for_rollout(rollout.spec, rollout.world.view(), rollout.pods, NEW)
+    assert migration_waits_for_rollout(rollout.spec, rollout.world.view(), NEW)
 
 
 def test_departing_shard_is_drained_before_upgrade() -> None:

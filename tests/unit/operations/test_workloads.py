@@ -1,6 +1,5 @@
 """Tests of what an update does to workloads: restoring their sizes, and replacing the Pod of a Deployment."""
 
-import time
 from dataclasses import replace
 from typing import Any
 
@@ -15,6 +14,7 @@ from tests.unit.providers.instance import props
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import ClusterSpec, Member
 from valkeyctl.dataplane.operation import SILENT
@@ -44,7 +44,8 @@ def remove_pod(fake: FakeApi, *, not_running: bool = False) -> bool:
     discovery = discovery_of(fake)
     (state,) = read_pod_states(discovery, [MEMBER])
     step = Replace((MEMBER,), not_running=not_running)
-    return Evictor(discovery.api, "valkey", "sessions", SILENT).remove(state, step, deadline=time.monotonic() + 60)
+    evictor = Evictor(discovery.api, "valkey", "sessions", SILENT, Deadline.after(60))
+    return evictor.remove(state, step, may_bypass=lambda _refusal: False)
 
 
 def test_outdated_pod_is_replaced_by_its_deployment_once_the_budget_allows(fake: FakeApi) -> None:

@@ -135,7 +135,7 @@ class ActiveSpec:
         the update holds the Lease.
         """
         is_new_release = self.release not in ("", release_after_update(self.release, paused=False))
-        return self._context.canary.wait(self.desired.members, self._context, tries_code=is_new_release)
+        return self._context.canary.wait(self.desired.members, self._context, proves_code=is_new_release)
 
     def close(self) -> None:
         """Close the connections, and store the current status in the context for the next `ActiveSpec`."""

@@ -49,8 +49,11 @@ class PendingWrites:
         """Return the state that the Pods will have after these writes."""
         transformed = self.transformed(discovery)
         claims = {claim.name: claim for claim in self.claims}
-        result = dict(rollout_pods(pods, revision=self.revision))
+        result = dict(rollout_pods(pods))
         for pod in pods:
+            if pod.exists and self.revision not in ("", pod.template_revision):
+                # A Pod can have the pending revision already, for example when a partial rollout is reverted.
+                result[pod.member] = replace(pod, outdated=pod.revision != self.revision)
             if pod.exists and pod.pod in transformed:
                 result[pod.member] = replace(pod, outdated=True)
             if pod.has_claim and (claim := claims.get(claim_name(pod.pod))):

@@ -30,11 +30,12 @@ _SUBJECT_ORDER = (NewContainers, NewCode, NewVolumes)
 
 @dataclass(frozen=True)
 class CanaryState:
-    """The new Pods at the monotonic time `now_s`. A preview has no `history`.
+    """The new Pods at the monotonic time `now_s`. A preview has no `history`, `overwrites` or `evictions`.
 
     Attributes:
         min_ready_s: The seconds for which changed containers must run before a shard loses its last old Pod.
         has_modules: Whether the servers load modules, whose data an old server may be unable to read.
+        overwrites: The Pods that the update has created, and that are outdated again.
     """
 
     observed: ObservedCanaries
@@ -42,27 +43,29 @@ class CanaryState:
     has_modules: bool = False
     history: CanaryHistory = field(default_factory=CanaryHistory)
     now_s: float = 0.0
+    overwrites: Sequence[Overwrite] = ()
+    evictions: Sequence[Eviction] = ()
 
-    def failure(self, overwrites: Sequence[Overwrite], evictions: Iterable[Eviction]) -> Refuse | None:
+    def failure(self) -> Refuse | None:
         """Return the refusal if, during the update, a new Pod was outdated again, was evicted, or has restarted.
 
         Replacing a Pod that is outdated again might never end. A Pod that is not Ready after a crash is left to
         `PodStartDeadline`, which knows why it cannot start.
         """
-        if overwrites:
-            return refuse_overwrite(overwrites[0])
-        for eviction in evictions:
+        if self.overwrites:
+            return refuse_overwrite(self.overwrites[0])
+        for eviction in self.evictions:
             is_earlier = eviction.pod.uid in self.history.baseline.evicted_uids
             if not is_earlier and self._is_new(eviction.pod, is_unrecorded=eviction.is_unrecorded):
                 return refuse_eviction(eviction)
         return self._refuse_crashes(pod for pod in self._new_pods() if pod.ready)
 
-    def waits(self, failure: Refuse | None) -> Waits:
-        """Return the waits for the new Pods, with the result of `failure`."""
+    def waits(self) -> Waits:
+        """Return the waits for the new Pods."""
         subjects = self.observed.subjects if self.min_ready_s else {}
         holds = {subject: self.countdown(subject) for subject in set(subjects.values())}
         return Waits(
-            failure=failure,
+            failure=self.failure(),
             crash=self._after_crash(),
             code=self.countdown(NewCode()) if self._is_code_mixed() else None,
             silent=next(filter(None, map(self._await_responses, self.observed.pods)), None),
@@ -70,10 +73,10 @@ class CanaryState:
             cannot_follow=frozenset(subjects) if self.has_modules else self.observed.cannot_follow,
         )
 
-    def plan_completion(self, failure: Refuse | None) -> Finished | Hold | Refuse:
+    def plan_completion(self) -> Finished | Hold | Refuse:
         """Return Finished if the update may succeed with these Pods. While new code is awaited, any crash counts."""
         awaited = sorted(self.history.awaited_at, key=lambda subject: _SUBJECT_ORDER.index(type(subject)))
-        step = failure or self._after_crash() or next(filter(None, map(self.countdown, awaited)), Finished())
+        step = self.failure() or self._after_crash() or next(filter(None, map(self.countdown, awaited)), Finished())
         if isinstance(step, Hold) and step.subject == NewCode():
             return self._refuse_crashes(self.observed.pods) or step
         return step

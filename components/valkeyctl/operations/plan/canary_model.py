@@ -1,7 +1,7 @@
 """The input of the rules for new Pods: what Kubernetes shows now, and what the update has seen earlier. Pure."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property
 
@@ -105,7 +105,7 @@ class Baseline:
         return any((one.container, one.finished_at) == (crash.container, crash.finished_at) for one in earlier)
 
 
-@dataclass(frozen=True)
+@dataclass
 class CanaryHistory:
     """What one update has seen, and no object shows. Times are monotonic.
 
@@ -117,20 +117,10 @@ class CanaryHistory:
     """
 
     baseline: Baseline = field(default_factory=Baseline)
-    replaced: Mapping[Member, str] = field(default_factory=dict[Member, str])
-    silent_at: Mapping[str, float | None] = field(default_factory=dict[str, float | None])
-    awaited_at: Mapping[Subject, float] = field(default_factory=dict[Subject, float])
+    replaced: dict[Member, str] = field(default_factory=dict[Member, str])
+    silent_at: dict[str, float | None] = field(default_factory=dict[str, float | None])
+    awaited_at: dict[Subject, float] = field(default_factory=dict[Subject, float])
     passed: frozenset[Subject] = frozenset()
-
-    def with_responses(self, pods: Iterable[PodState], responding: Collection[Member], now_s: float) -> CanaryHistory:
-        """Return the history after a query of the servers. A server need not respond before its Pod is first Ready."""
-        silent_at = dict(self.silent_at)
-        for pod in pods:
-            if pod.member not in responding and pod.uid in silent_at:
-                silent_at[pod.uid] = now_s
-            elif pod.ready:
-                silent_at.setdefault(pod.uid, None)
-        return replace(self, silent_at=silent_at)
 
     def is_successor(self, pod: PodState) -> bool:
         """Return whether the update has removed an earlier Pod of this member."""

@@ -18,6 +18,7 @@ from valkeyctl.operations.plan.rollout_model import (
     Pods,
     SpreadOptions,
     is_on_avoided_node,
+    shard_pods,
 )
 
 
@@ -79,8 +80,7 @@ def _preference(pod: PodState) -> tuple[bool, str, int]:
 
 
 def _promotable_pods(instance: ObservedInstance, pods: Pods, shard: int) -> list[PodState]:
-    members = (Member(shard, ordinal) for ordinal in range(1 + instance.spec.replicas))
-    return [pods[member] for member in members if member in pods and member not in instance.extra_copies]
+    return [pod for pod in shard_pods(instance, pods, shard) if pod.member not in instance.extra_copies]
 
 
 def _pins(instance: ObservedInstance) -> dict[int, int]:

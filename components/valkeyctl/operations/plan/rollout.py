@@ -357,7 +357,7 @@ def _replace_only_member(instance: ObservedInstance, server: ObservedServer, pod
 def nodes_blocking_downgrade(
     persistent: bool,  # noqa: FBT001
     nodes: Iterable[ObservedServer],
-    desired: tuple[int, int] | None,
+    desired: tuple[int, int],
 ) -> list[ObservedServer]:
     """Return the nodes whose data a server of the `desired` (major, minor) version could not read.
 
@@ -367,8 +367,6 @@ def nodes_blocking_downgrade(
 
     A server cannot read data that a newer minor version has written.
     """
-    if desired is None:
-        return []
     newer = [node for node in nodes if (minor_version_tuple(node.version) or desired) > desired]
     return [node for node in newer if persistent or node.role is Role.PRIMARY]
 
@@ -376,10 +374,12 @@ def nodes_blocking_downgrade(
 def _downgrade_refusal(
     instance: ObservedInstance, outdated: Collection[Member], version: tuple[int, int] | None
 ) -> Refuse | None:
+    if version is None:
+        return None
     affected_shards = sorted({member.shard for member in outdated})
     servers = [server for index in affected_shards for server in instance.shards[index].servers.values()]
     newer = nodes_blocking_downgrade(instance.spec.persistent, servers, version)
-    if version is None or not newer:
+    if not newer:
         return None
     return Refuse(
         f"cannot downgrade from Valkey {newer[0].version} to {version[0]}.{version[1]}",
@@ -389,13 +389,11 @@ def _downgrade_refusal(
     )
 
 
-def migration_waits_for_rollout(spec: ClusterSpec, view: ClusterView, pods: Pods, version: str) -> bool:
-    """Return whether slot migration will wait for the rollout (see `defer_migration_until_upgraded`).
+def migration_waits_for_rollout(spec: ClusterSpec, view: ClusterView, version: str) -> bool:
+    """Return whether slot migration will wait for a pending rollout (see `defer_migration_until_upgraded`).
 
     New shards start with the desired `version` ("" if unknown), and receive no slots before they run.
     """
-    if not any(pod.needs_replacement for pod in pods.values()):
-        return False
     if defer_migration_until_upgraded(spec, view, outdated=True).keep_slots:
         return True
     adds_shard = any(

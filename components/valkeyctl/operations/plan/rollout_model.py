@@ -174,14 +174,9 @@ def default_parallel_shards(shards: int, replicas: int) -> int:
 Pods = Mapping[Member, PodState]
 
 
-def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
-    """Return the Pods by member.
-
-    A preview passes the `revision` of a template that Pulumi has not applied yet. Each Pod is then outdated unless it
-    has that revision. A Pod can have it already, for example when a partial rollout is reverted.
-    """
-    pending = [pod for pod in pods if pod.exists and revision not in ("", pod.template_revision)]
-    return {pod.member: pod for pod in (*pods, *(replace(pod, outdated=pod.revision != revision) for pod in pending))}
+def rollout_pods(pods: Iterable[PodState]) -> Pods:
+    """Return the Pods by member."""
+    return {pod.member: pod for pod in pods}
 
 
 def awaits_lower_pod(pod: PodState, pods: Pods) -> bool:
@@ -257,12 +252,21 @@ class ObservedInstance(Protocol):
         ...
 
     def switchover_candidate(self, shard: int, preferred: int | None = None) -> Member | None:
-        """Return the replica to promote now, if possible that with the `preferred` ordinal, or None if none can be."""
+        """Return the replica to promote now, if possible that with the `preferred` ordinal, or None if none can be.
+
+        The shard must have a primary.
+        """
         ...
 
     def replica_copy(self, member: Member) -> Copy:
         """Return the state of a replica's data. The replica must be reachable, and its shard must have a primary."""
         ...
+
+
+def shard_pods(instance: ObservedInstance, pods: Pods, shard: int) -> list[PodState]:
+    """Return the Pods of a shard's desired members, ordered by ordinal."""
+    members = (Member(shard, ordinal) for ordinal in range(1 + instance.spec.replicas))
+    return [pods[member] for member in members if member in pods]
 
 
 def copy_flaw(instance: ObservedInstance, pods: Pods, member: Member) -> Flaw | None:
@@ -340,8 +344,9 @@ class ObservedGroup:
     def __init__(self, spec: ReplicationSpec, view: ReplicationView, extra_copies: Collection[Member] = ()) -> None:
         self.extra_copies = extra_copies
         self._state = ReplicationState(replace(spec, primary=None), view)
-        self._primary = None if spec.has_source else decide_primary(self._state).primary
-        primary = self._primary.member if self._primary else None
+        server = None if spec.has_source else decide_primary(self._state).primary
+        self._primaries = {0: server} if server else {}
+        primary = server.member if server else None
         self.spec: ClusterSpec | ReplicationSpec = spec
         self.shards: Mapping[int, ObservedShard] = {
             0: ObservedShard(0, self._state.nodes, primary, spec.primary, takes_no_writes=spec.has_source)
@@ -356,16 +361,12 @@ class ObservedGroup:
 
     def switchover_candidate(self, shard: int, preferred: int | None = None) -> Member | None:
         """Return the best replica that is in sync and can write to its disk."""
-        if self._primary is None:
-            return None
         targets = self.shards[shard].servers.keys() - self.extra_copies
-        return group_switchover_candidate(self._state, self._primary, preferred, among=targets)
+        return group_switchover_candidate(self._state, self._primaries[shard], preferred, among=targets)
 
     def replica_copy(self, member: Member) -> Copy:
         """Return the copy that a server has of the primary's data."""
-        if self._primary is None:
-            return Copy(has_data=False)
-        return self._state.copy_of(self._state.nodes[member], self._primary)
+        return self._state.copy_of(self._state.nodes[member], self._primaries[member.shard])
 
 
 def _pending_work[StepT: BaseStep](
@@ -396,7 +397,7 @@ def group_switchover_candidate(
     primary: ServerView,
     desired: int | None = None,
     *,
-    among: Collection[Member] | None = None,
+    among: Collection[Member],
     avoided: Collection[str] = (),
 ) -> Member | None:
     """Return the eligible replica to promote, or None. Prefer the ordinal `desired`, and then the least lag.
@@ -410,7 +411,7 @@ def group_switchover_candidate(
     eligible = [
         node
         for member, node in state.nodes.items()
-        if (among is None or member in among) and node is not primary and state.can_switch_over_to(node, primary)
+        if member in among and node is not primary and state.can_switch_over_to(node, primary)
         if not is_avoided(node.endpoint.node_name, primary.endpoint.node_name, avoided)
     ]
     best = switchover_target(eligible, describe, primary_offset=primary.history.offset)

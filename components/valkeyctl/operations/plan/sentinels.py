@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.sentinel.model import Sentinel, majority
+from valkeyctl.dataplane.sentinel.model import majority
 from valkeyctl.dataplane.wait import POLL_S
 from valkeyctl.operations.plan.rollout import RUNS_NO_SERVER, outdated_and_stopped
 from valkeyctl.operations.plan.rollout_model import (
@@ -54,17 +54,20 @@ class ObservedSentinels:
     """One observation of a Sentinel set.
 
     Attributes:
-        pods: The Pods of the `desired` Sentinels.
+        pods: The Pods of the desired Sentinels, including the missing ones.
         reports: The primaries that each reachable Sentinel monitors.
         stale_password: The Sentinels that reject the Secret's current password, and need a restart to read it.
         ignored_names: The names whose problems no longer delay the rollout.
+        is_template_observed: Whether the controller has observed the StatefulSet, which shows the outdated Pods.
+        rejecting_servers: The Pods whose servers reject the password that a new Sentinel would use.
     """
 
-    desired: tuple[Sentinel, ...]
     pods: Pods
     reports: Mapping[Member, Monitored]
     stale_password: Collection[Member] = ()
     ignored_names: Collection[str] = ()
+    is_template_observed: bool = True
+    rejecting_servers: Collection[str] = ()
 
 
 SentinelStep = Finished | Replace | Await | Refuse
@@ -72,19 +75,26 @@ SentinelStep = Finished | Replace | Await | Refuse
 
 def plan_sentinel_rollout(sentinels: ObservedSentinels, waits: Waits = NO_WAITS) -> SentinelStep:
     """Return the next rollout step, or Finished if all Sentinels are reachable and up to date."""
+    if not sentinels.is_template_observed:
+        return Await("waiting for the StatefulSet controller to observe the update")
     step = _due_step(sentinels)
-    step = waits.controller or waits.failure or waits.sidecar or _wait_before(step, sentinels.pods, waits) or step
+    step = waits.failure or waits.sidecar or _wait_before(step, sentinels, waits) or step
     return replace(step, interval_s=POLL_S) if isinstance(step, Hold) else step  # A query of Sentinels is cheap.
 
 
-def _wait_before(step: SentinelStep, pods: Pods, waits: Waits) -> Hold | Refuse | None:
+def _wait_before(step: SentinelStep, sentinels: ObservedSentinels, waits: Waits) -> Await | Refuse | None:
     """Return the first wait that applies to `step`. No later stage checks the new Pods, so the end waits for them."""
+    pods = sentinels.pods
     if isinstance(step, Finished):
         return await_new_pods(step, pods, waits)
     if not isinstance(step, Replace):
         return None
     new_pods = None if step.not_running else await_new_pods(step, pods, waits)
-    return new_pods or _await_dns(step, pods, waits) or waits.password
+    return new_pods or _await_dns(step, pods, waits) or _await_password(sentinels.rejecting_servers)
+
+
+def _await_password(rejecting: Collection[str]) -> Await | None:
+    return Await(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password") if rejecting else None
 
 
 def _await_dns(step: Replace, pods: Pods, waits: Waits) -> Hold | None:
@@ -103,7 +113,7 @@ def _due_step(sentinels: ObservedSentinels) -> SentinelStep:
     if stale := [m for m, pod in pods.items() if m in sentinels.stale_password and pod.exists and not pod.terminating]:
         # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
         return Replace((max(stale),), "the Sentinel reads a changed password only at startup")
-    unreachable = [member for member in sentinels.desired if member not in sentinels.reports]
+    unreachable = [member for member in pods if member not in sentinels.reports]
     due = (member for member, pod in pods.items() if is_replaceable(pod, pods) and not awaits_lower_pod(pod, pods))
     outdated = sorted(due, reverse=True)
     if not outdated:
@@ -145,10 +155,10 @@ def _await_response(unreachable: Iterable[Member]) -> Await:
 def _await_quorum_without(candidate: Member, sentinels: ObservedSentinels) -> Await | None:
     """Return what to wait for before the Sentinel `candidate` may stop, or None if it may stop now."""
     reports = sentinels.reports
-    others = [member for member in sentinels.desired if member != candidate]
+    others = [member for member in sentinels.pods if member != candidate]
     if unreachable := [member for member in others if member not in reports]:
         return _await_response(unreachable)
-    if len(others) < majority(len(sentinels.desired)):
+    if len(others) < majority(len(sentinels.pods)):
         return None  # With one or two Sentinels, no failover is possible during a replacement, so waiting is pointless.
     for name in sorted({name for member in others for name in reports[member]} - set(sentinels.ignored_names)):
         monitoring = {member: reports[member][name] for member in others if name in reports[member]}

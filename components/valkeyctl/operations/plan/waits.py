@@ -16,6 +16,7 @@ from valkeyctl.operations.plan.rollout_model import (
     RolloutStep,
     SwitchPrimaries,
     copy_flaw,
+    shard_pods,
 )
 
 
@@ -33,8 +34,6 @@ class Waits:
         cannot_follow: The members whose old server may be unable to replicate a new one, as far as the Pods show.
         failover: The wait until a failover could promote the extra copies.
         dns: By member, the wait until clients can find its Pod by name.
-        controller: For Sentinels, the wait until their StatefulSet shows which Pods are outdated.
-        password: For Sentinels, the wait until the servers accept the password that a new one would use.
     """
 
     failure: Refuse | None = None
@@ -46,8 +45,6 @@ class Waits:
     cannot_follow: frozenset[Member] = frozenset()
     failover: Hold | None = None
     dns: Mapping[Member, Hold] = field(default_factory=dict[Member, Hold])
-    controller: Hold | None = None
-    password: Hold | None = None
 
 
 NO_WAITS = Waits()
@@ -94,7 +91,7 @@ def old_members(instance: ObservedInstance, pods: Pods, shard: int) -> frozenset
     Those are the running Pods that it has yet to replace, except the unproven ones from an unfinished rollout. But a
     server that does not respond or has another minor version than those may lack the data.
     """
-    running = [pod for pod in _pods_of(instance, pods, shard) if pod.needs_replacement and _has_server(pod)]
+    running = [pod for pod in shard_pods(instance, pods, shard) if pod.needs_replacement and _has_server(pod)]
     proven = frozenset(pod.member for pod in running if not pod.unproven)
     if proven and proven <= instance.shards[shard].servers.keys() and _has_one_minor_version(instance, shard):
         return proven
@@ -132,18 +129,13 @@ def _countdowns_before(step: RolloutStep, instance: ObservedInstance, pods: Pods
 
 def _countdown_of_last_copy(member: Member, instance: ObservedInstance, pods: Pods, waits: Waits) -> Hold | None:
     """Return a wait if `member` is the last old copy of its shard. No new Pod can run beside an only member."""
-    others = [pod for pod in _pods_of(instance, pods, member.shard) if pod.member != member]
+    others = [pod for pod in shard_pods(instance, pods, member.shard) if pod.member != member]
     if not others or old_members(instance, pods, member.shard) != frozenset({member}):
         return None
     new_members = [pod.member for pod in others if not pod.needs_replacement and _has_server(pod)]
     if any(other not in waits.countdowns for other in new_members):
         return None
     return waits.countdowns[new_members[0] if new_members else member]
-
-
-def _pods_of(instance: ObservedInstance, pods: Pods, shard: int) -> list[PodState]:
-    members = (Member(shard, ordinal) for ordinal in range(1 + instance.spec.replicas))
-    return [pods[member] for member in members if member in pods]
 
 
 def _has_server(pod: PodState) -> bool:

@@ -263,7 +263,7 @@ def _pending_migration(
     if not any(pod.needs_replacement for pod in pods.values()):
         return PendingMigration.READY
     has_unproven_template = _may_fill_unproven_pods(session, pods, pending)
-    if has_unproven_template or migration_waits_for_rollout(session.spec, view, pods, desired.version):
+    if has_unproven_template or migration_waits_for_rollout(session.spec, view, desired.version):
         return PendingMigration.NEEDS_NEW_PODS
     if desired.maxmemory_raised and not _keeps_memory_limit(session):
         with suppress(BlockedError):  # The slots fit into no Pod, which the preview and `prepare` report.

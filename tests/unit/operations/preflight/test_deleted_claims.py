@@ -14,6 +14,7 @@ from tests.unit.operations.preflight.inputs import storage_inputs
 from tests.unit.providers.instance import NAMESPACE, OWNER, STATUS
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.diagnosis import pending_rollout, pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -111,7 +112,7 @@ def test_volume_gets_the_reclaim_policy(fake: FakeApi, command: str, policy: str
 
 def test_rollout_recreates_the_claim_even_if_it_may_not_retain_the_volume(fake: FakeApi, api: Api) -> None:
     fake.fault = lambda _method, path: 403 if path.startswith(VOLUME) else None
-    volumes = VolumeReplacer(MemberDiscovery(api, "valkey", "sessions"), Storage("1Gi"))
+    volumes = VolumeReplacer(MemberDiscovery(api, "valkey", "sessions"), Storage("1Gi"), SILENT)
     assert volumes.read_pods(MEMBERS)[0].volume_change is None
     delete(fake, CLAIM)
     (state,) = volumes.read_pods(MEMBERS)

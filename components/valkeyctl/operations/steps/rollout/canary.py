@@ -23,8 +23,7 @@ from valkeyctl.kube.pods.workloads import is_observed, name_of
 from valkeyctl.operations.observe.canaries import observe_canaries, read_evictions, read_overwrites
 from valkeyctl.operations.plan.canary import CanaryState
 from valkeyctl.operations.plan.canary_model import Baseline, CanaryHistory, ObservedCanaries
-from valkeyctl.operations.plan.rollout_model import Finished, Hold, NewCode, Refuse, Subject
-from valkeyctl.operations.plan.waits import Waits
+from valkeyctl.operations.plan.rollout_model import Finished, Hold, NewCode, Refuse
 
 
 @dataclass
@@ -45,41 +44,44 @@ class Canary:
         if self._history.baseline.pods:
             return
         evicted_uids = {pod["metadata"]["uid"] for pod in self.discovery.evicted_pods()}
-        self._history = replace(self._history, baseline=Baseline(tuple(pods), evicted_uids))
+        self._history.baseline = Baseline(tuple(pods), evicted_uids)
         if outdated := {pod.workload for pod in pods if pod.outdated}:
             records = observe_canaries(self.discovery, pods).unproven.records
             started = {name: record for name, record in records.items() if name in outdated}
             self._store({name: replace(old, min_ready_s=self.min_ready_s, passed="") for name, old in started.items()})
 
-    def failure(self, observed: ObservedCanaries) -> Refuse | None:
-        """Return the result of `CanaryState.failure`. Read-only."""
+    def state(self, observed: ObservedCanaries) -> CanaryState:
+        """Return the input of the rules, with the Pods that were outdated again or evicted. Read-only."""
         successors = [pod for pod in observed.pods if pod.outdated and self._history.is_successor(pod)]
         overwrites = list(read_overwrites(self.discovery, successors))
-        return self._state(observed).failure(overwrites, list(read_evictions(self.discovery)))
-
-    def waits(self, observed: ObservedCanaries) -> Waits:
-        """Return the planner's input about the new Pods. Read-only."""
-        return self._state(observed).waits(self.failure(observed))
+        evictions = list(read_evictions(self.discovery))
+        now_s = time.monotonic()
+        return CanaryState(observed, self.min_ready_s, self.has_modules, self._history, now_s, overwrites, evictions)
 
     def record_replaced(self, pod: PodState) -> None:
         """Note that the update has removed this Pod. Its successor must stay up to date."""
-        self._history = replace(self._history, replaced={**self._history.replaced, pod.member: pod.uid})
+        self._history.replaced[pod.member] = pod.uid
 
     def record_responses(self, pods: Iterable[PodState], responding: Collection[Member]) -> None:
-        """Note which servers have responded to the latest query."""
-        self._history = self._history.with_responses(pods, responding, time.monotonic())
+        """Note which servers have responded to the latest query. One need not respond before its Pod is first Ready."""
+        silent_at = self._history.silent_at
+        for pod in pods:
+            if pod.member not in responding and pod.uid in silent_at:
+                silent_at[pod.uid] = time.monotonic()
+            elif pod.ready:
+                silent_at.setdefault(pod.uid, None)
 
     def record_hold(self, hold: Hold) -> None:
         """Note that the update waits. That extends the deadline, and `wait` completes a countdown that has begun."""
         hold.extend(self.deadline)
         if hold.subject:
-            self._record_awaited(hold.subject)
+            self._history.awaited_at.setdefault(hold.subject, time.monotonic())
 
     def record_results(self, observed: ObservedCanaries) -> None:
         """Note the subjects that have passed. Store which containers have passed or crashed, for the drains."""
-        state = self._state(observed)
+        state = self.state(observed)
         passed = state.newly_passed()
-        self._history = replace(self._history, passed=self._history.passed | passed)
+        self._history.passed |= passed
         self._store(state.updated_records(passed))
 
     def record_completed(self, members: Collection[Member]) -> None:
@@ -91,19 +93,19 @@ class Canary:
         # The agents need the time if a drain comes between the next template and the update that rolls it out.
         self._store({name: replace(record, min_ready_s=self.min_ready_s) for name, record in records.items()})
 
-    def wait(self, members: Collection[Member], operation: Operation, *, tries_code: bool = False) -> bool:
+    def wait(self, members: Collection[Member], operation: Operation, *, proves_code: bool = False) -> bool:
         """Wait until the update may succeed with the Pods of `members`. Return whether that took any time.
 
-        With `tries_code`, one Pod must prove the code in any case. Raises BlockedError, DeadlineExceededError, or the
+        With `proves_code`, one Pod must prove the code in any case. Raises BlockedError, DeadlineExceededError, or the
         errors of `operation`.
         """
-        if tries_code:
-            self._record_awaited(NewCode())
+        if proves_code:
+            self._history.awaited_at.setdefault(NewCode(), time.monotonic())
         reason = ""
         for _ in Poll("the new Pods to keep running", self.deadline, SLOW_POLL_S):
             observed = observe_canaries(self.discovery, read_pod_states(self.discovery, members))
             self.record_results(observed)
-            step = self._state(observed).plan_completion(self.failure(observed))
+            step = self.state(observed).plan_completion()
             if isinstance(step, Finished):
                 return bool(reason)
             if isinstance(step, Refuse):
@@ -112,15 +114,8 @@ class Canary:
             reason = step.reason
             operation.check_interrupted()
             operation.progress(reason)
-        revert = " To revert, run `pulumi up` with the previous release." if tries_code else ""
+        revert = " To revert, run `pulumi up` with the previous release." if proves_code else ""
         raise DeadlineExceededError(f"timed out {reason}", remedy=f"Find the cause with `valkeyctl status`.{revert}")
-
-    def _state(self, observed: ObservedCanaries) -> CanaryState:
-        return CanaryState(observed, self.min_ready_s, self.has_modules, self._history, time.monotonic())
-
-    def _record_awaited(self, subject: Subject) -> None:
-        if subject not in self._history.awaited_at:
-            self._history = replace(self._history, awaited_at={**self._history.awaited_at, subject: time.monotonic()})
 
     def _store(self, records: Mapping[str, ProvenRecord]) -> None:
         """Write the records that differ, by workload.

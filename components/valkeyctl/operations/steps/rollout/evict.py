@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
@@ -35,6 +36,7 @@ class Evictor:
     namespace: str
     where: str
     operation: Operation
+    deadline: Deadline
     _first_and_last_refusal: dict[str, tuple[float, float]] = field(default_factory=dict[str, tuple[float, float]])
     _force_deleted_uids: set[str] = field(default_factory=set[str])
 
@@ -43,21 +45,19 @@ class Evictor:
         times = self._first_and_last_refusal.get(pod.uid)
         return times is not None and time.monotonic() - times[1] < EVICTION_RETRY_S
 
-    def remove(
-        self, pod: PodState, step: Replace, *, deadline: float, may_bypass: Callable[[str], bool] = lambda _: False
-    ) -> bool:
+    def remove(self, pod: PodState, step: Replace, may_bypass: Callable[[str], bool]) -> bool:
         """Evict one Pod of `step`, or delete it if it runs no server. Return whether it was removed.
 
         A paused Deployment would recreate an evicted Pod from the old template. It is resumed instead, after a dry run
         of the eviction has consulted the PodDisruptionBudgets.
 
         `may_bypass` receives the API server's reason for a refusal, and returns whether to delete the Pod anyway.
-        Raises KubeError, or BlockedError after `EVICTION_TIMEOUT_S` seconds of refusals or at the monotonic `deadline`.
+        Raises KubeError, or BlockedError after `EVICTION_TIMEOUT_S` seconds of refusals or at the deadline.
         """
         if not step.not_running:
             reason = evict(self.api, self.namespace, pod.pod, uid=pod.uid, dry_run=bool(pod.held_by))
             if reason and not may_bypass(reason):
-                self._record_refusal(pod, reason, deadline)
+                self._record_refusal(pod, reason)
                 return False
             if not reason and not pod.held_by:
                 return True
@@ -95,13 +95,13 @@ class Evictor:
             "run `pulumi up` again.",
         )
 
-    def _record_refusal(self, pod: PodState, reason: str, deadline: float) -> None:
+    def _record_refusal(self, pod: PodState, reason: str) -> None:
         now = time.monotonic()
         first, last = self._first_and_last_refusal.get(pod.uid, (now, now))
         if now - last >= _REFUSAL_RESET_S:
             first = now
         self._first_and_last_refusal[pod.uid] = first, now
-        until = min(first + EVICTION_TIMEOUT_S, deadline)
+        until = min(first + EVICTION_TIMEOUT_S, self.deadline.at)
         if now >= until:
             raise BlockedError(
                 f"eviction of Pod {pod.pod} was refused for {max(0.0, until - first):.0f} s",

@@ -43,7 +43,7 @@ _POD_CACHE_S = 1.0
 class PodReplacer:
     """The tracker and replacer of one instance's outdated Pods during one update.
 
-    `pods` is the cached state of the desired members' Pods.
+    `pods` is the cached state of the desired members' Pods. Each stage calls `begin` before it plans or replaces.
     """
 
     session: Session[Any, Any]
@@ -52,8 +52,8 @@ class PodReplacer:
     start_deadline: PodStartDeadline
     canary: Canary
     pods: Sequence[PodState] = ()
-    _observed: ObservedCanaries | None = None
-    _maintained_at: float = field(default=float("-inf"))
+    _observed: ObservedCanaries = field(init=False, repr=False)
+    _maintained_at: float = float("-inf")
     _config_changed_at: str = ""
     _total: int = 0
     _resumed: Sequence[str] = ()
@@ -62,11 +62,11 @@ class PodReplacer:
         self.api = self.session.api
         self.ref = self.session.ref
         self.discovery = self.session.discovery
-        self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance, self.operation)
+        self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance, self.operation, self.reporter.deadline)
         self._dns = DnsExpiry(self.reporter.deadline)
         self._sidecars = SidecarWatch()
         desired = self.session.desired
-        self.room = RoomWatch(desired)
+        self._room = RoomWatch(desired)
         self._volumes = VolumeReplacer(
             self.discovery, desired.volumes, self.operation, temporary=desired.temporary_members
         )
@@ -82,19 +82,8 @@ class PodReplacer:
         replaced = self._total - len(self.outdated)
         return f"{replaced} of {pluralize(self._total, 'Pod')} updated; " if replaced > 0 else ""
 
-    def observe(self) -> ObservedCanaries:
-        """Read the members' Pods into `pods`. Read-only. Raises KubeError."""
-        pods = [
-            replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
-            for pod in self._volumes.read_pods(self.session.members)
-        ]
-        self._observed = observe_canaries(self.discovery, pods)
-        self.pods = self._observed.pods
-        self._total = max(self._total, len(self.outdated))
-        return self._observed
-
     def maintain(self, *, listed: bool = False, if_older_than_s: float = 0.0) -> None:
-        """Run `observe`, and update the objects that depend on the Pods. Idempotent.
+        """Read the members' Pods into `pods`, and update the objects that depend on them. Idempotent.
 
         Those are the workloads' records and claim templates, the limits that the agents know, and the pauses of
         Deployments. With `listed`, it bypasses the watched view. Raises NoRoomError if the extra copies must go.
@@ -103,10 +92,11 @@ class PodReplacer:
             self.discovery.expire()
         if time.monotonic() - self._maintained_at < if_older_than_s:
             return
-        self.canary.record_results(self.observe())
+        self._observe()
+        self.canary.record_results(self._observed)
         self._volumes.repair(self.pods)
         announce_memory_limits(self.api, self.pods)
-        self.room.check(self.pods)
+        self._room.check(self.pods)
         self._maintained_at = time.monotonic()
         if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in self.pods):
             without_pod = {pod.pod for pod in self.pods if not pod.exists}
@@ -114,10 +104,10 @@ class PodReplacer:
 
     def waits(self, instance: ObservedInstance) -> Waits:
         """Return the planner's input about the Pods as last observed. Raises BlockedError if a sidecar is stuck."""
-        observed = self._observed or self.observe()
         by_name = self.pods if self.session.desired.announces_pod_names else ()
         sidecar = self._sidecars.hold(self.pods, _responding(instance))
-        return replace(self.canary.waits(observed), sidecar=sidecar, dns=self._dns.holds(by_name, observed.now))
+        dns = self._dns.holds(by_name, self._observed.now)
+        return replace(self.canary.state(self._observed).waits(), sidecar=sidecar, dns=dns)
 
     def await_dns(self, targets: Collection[Member]) -> None:
         """Wait until clients can follow a switchover to these members. Raises the errors of the operation."""
@@ -144,12 +134,12 @@ class PodReplacer:
         """
         if members_missing or self.outdated:
             self.maintain(if_older_than_s=_POD_CACHE_S)
-        if self._observed and (failure := self.canary.failure(self._observed)):
+        if failure := self.canary.state(self._observed).failure():
             raise failure.as_error()  # Pods that keep crashing may never be healthy all at once, as a step requires.
         self.canary.record_responses(self.pods, _responding(instance))
         self.replace_stranded(instance)
         if instance.extra_copies:
-            self.room.check_syncs(self.reporter.deadline.failing_syncs, instance, rollout_pods(self.pods))
+            self._room.check_syncs(self.reporter.deadline.failing_syncs, instance, rollout_pods(self.pods))
 
     def wait_for_controller(self) -> None:
         """Wait until the workloads' controller has observed the latest templates. Read-only.
@@ -197,7 +187,7 @@ class PodReplacer:
         """
         if self.session.desired.temporary_members:  # Their Pods may have been recreated without the label.
             label_temporary_pods(self.discovery, self.session.desired)
-        pods = {pod.member: pod for pod in self.pods}
+        pods = rollout_pods(self.pods)
         removed: list[Member] = []
         for member in step.members:
             self.operation.check_interrupted()
@@ -226,6 +216,15 @@ class PodReplacer:
             self.reporter.deadline.record_replaced([pod.member for pod in pods])
             self.maintain()
 
+    def _observe(self) -> None:
+        pods = [
+            replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
+            for pod in self._volumes.read_pods(self.session.members)
+        ]
+        self._observed = observe_canaries(self.discovery, pods)
+        self.pods = self._observed.pods
+        self._total = max(self._total, len(self.outdated))
+
     def _remove(self, pod: PodState, step: Replace, *, is_first: bool) -> bool:
         """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one."""
         if not step.not_running and self._evictor.is_backing_off(pod):
@@ -234,7 +233,7 @@ class PodReplacer:
             self._require_quota(pod)
         self._volumes.before_removal(pod, self.pods)
         may_bypass = partial(self._may_bypass, pod, is_first=is_first)
-        if removed := self._evictor.remove(pod, step, deadline=self.reporter.deadline.at, may_bypass=may_bypass):
+        if removed := self._evictor.remove(pod, step, may_bypass):
             self._volumes.after_removal(pod, may_hold_data=step.not_running)
         return removed
 

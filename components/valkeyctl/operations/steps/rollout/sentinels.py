@@ -7,7 +7,7 @@ the new password. Otherwise it would consider them down and fail over a healthy 
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, SENTINEL, listed_hashes, password_hash
@@ -16,16 +16,14 @@ from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.wait import POLL_S
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
 from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes, with_pod_problems
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
-from valkeyctl.kube.pods.state import SCALED_DOWN, PodState
+from valkeyctl.kube.pods.state import SCALED_DOWN, PodState, read_pod_states
 from valkeyctl.kube.pods.workloads import is_observed, replicas_of, scale
-from valkeyctl.kube.records.desired_state import SecretReference
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.props import SentinelInputs
@@ -33,6 +31,7 @@ from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client, readin
 from valkeyctl.operations.observe.canaries import observe_canaries
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites, PlannedTemplates
 from valkeyctl.operations.observe.sentinels import query_monitored
+from valkeyctl.operations.observe.volumes import VolumeTracker
 from valkeyctl.operations.observe.watched import WatchedSentinels
 from valkeyctl.operations.plan.budgets import may_bypass_for_sentinel
 from valkeyctl.operations.plan.rollout_model import Await, Hold, Replace, RolloutStep, awaits_lower_pod, rollout_pods
@@ -45,7 +44,7 @@ from valkeyctl.operations.plan.sentinels import (
     unhealthy_names,
 )
 from valkeyctl.operations.plan.stranded import describe_stranded, may_be_stranded, stranded_sentinels
-from valkeyctl.operations.plan.waits import Waits
+from valkeyctl.operations.plan.waits import NO_WAITS, Waits
 from valkeyctl.operations.steps.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.steps.manual_changes import disown_template_defaults
 from valkeyctl.operations.steps.pods.code import CodeStore
@@ -62,23 +61,20 @@ from valkeyctl.operations.steps.rollout.volumes import VolumeReplacer
 class SentinelAuthCheck:
     """Connections to a Sentinel set, which compare its passwords with those in the Secrets."""
 
-    def __init__(self, discovery: SentinelDiscovery, transport: str, reference: SecretReference | None) -> None:
-        """Read the credentials. Raises SecretMissingError or another KubeError.
-
-        `reference` locates the operator's credentials, as `{"user": ..., "secretName": ..., "key": ...}`.
-        """
+    def __init__(self, discovery: SentinelDiscovery, inputs: SentinelInputs) -> None:
+        """Read the credentials. Raises SecretMissingError or another KubeError."""
         api = discovery.api
         namespace = discovery.namespace
         name = discovery.set_name
         self._discovery = discovery
-        self._transport = transport
+        self._transport = inputs.transport
         others = {DEFAULT: {"secretName": name, "key": PASSWORD_KEY}, SENTINEL: system_credentials(name, SENTINEL)}
         self._hashes = {
             user: password_hash((read_credentials(api, namespace, other, "sentinel").password or "").encode())
-            for user, other in (others.items() if reference is not None else ())
+            for user, other in (others.items() if inputs.credentials is not None else ())
         }
-        dialer = dialer_for(transport, api, namespace, read_credentials(api, namespace, reference, "sentinel"))
-        self._pool = ConnectionPool(dialer, timeout_s=TIMEOUT_S)
+        operator = read_credentials(api, namespace, inputs.credentials, "sentinel")
+        self._pool = ConnectionPool(dialer_for(inputs.transport, api, namespace, operator), timeout_s=TIMEOUT_S)
 
     def query(self) -> tuple[Mapping[Member, Monitored], frozenset[Member]]:
         """Return the primaries that each reachable Sentinel monitors, and the Sentinels that lack a password.
@@ -130,38 +126,6 @@ not help.
 """
 
 
-@dataclass(frozen=True)
-class SentinelSet:
-    """The desired state of a `SentinelMonitor`. `ref.credentials` locates the operator's password for the Sentinels."""
-
-    ref: SentinelInputs
-    discovery: SentinelDiscovery
-    volumes: VolumeReplacer
-
-    @property
-    def desired(self) -> tuple[Sentinel, ...]:
-        """Return the desired Sentinels, ordered by ordinal."""
-        return tuple(sentinel(ordinal) for ordinal in range(self.ref.replicas))
-
-    def connect(self) -> closing[SentinelAuthCheck]:
-        """Return connections to the Sentinels. Raises SecretMissingError or another KubeError."""
-        return closing(SentinelAuthCheck(self.discovery, self.ref.transport, self.ref.credentials))
-
-    def pods(self) -> list[PodState]:
-        """Return the state of the desired Sentinels' Pods. Raises KubeError."""
-        return self.volumes.read_pods(self.desired)
-
-
-def sentinel_set_of(inputs: SentinelInputs) -> SentinelSet:
-    """Return the Sentinel set that a resource's inputs describe. Each of its reads is a request."""
-    api = kube_client(inputs, retry_s=API_RETRY_S)
-    return _sentinel_set(inputs, SentinelDiscovery(api, inputs.namespace, inputs.set_name, inputs.port), SILENT)
-
-
-def _sentinel_set(inputs: SentinelInputs, discovery: SentinelDiscovery, operation: Operation) -> SentinelSet:
-    return SentinelSet(inputs, discovery, VolumeReplacer(discovery, inputs.volumes, operation))
-
-
 @reading_once()
 def preview_sentinel_rollout(inputs: SentinelInputs, templates: PlannedTemplates | None = None) -> list[str]:
     """Return preview lines for the Sentinel Pods to relabel or replace, as far as they can be observed."""
@@ -169,8 +133,10 @@ def preview_sentinel_rollout(inputs: SentinelInputs, templates: PlannedTemplates
         return []
     lines: list[str] = []
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        sentinels = sentinel_set_of(inputs)
-        pods = sentinels.pods()
+        api = kube_client(inputs, retry_s=API_RETRY_S)
+        discovery = SentinelDiscovery(api, inputs.namespace, inputs.set_name, inputs.port)
+        volumes = VolumeTracker(discovery, inputs.volumes)
+        pods = volumes.read_pods(_members(inputs))
         if all(pod.reason == SCALED_DOWN for pod in pods):
             return [f"start all {len(pods)} Sentinels"]
         lines += [
@@ -178,19 +144,19 @@ def preview_sentinel_rollout(inputs: SentinelInputs, templates: PlannedTemplates
             for pod in pods
             if pod.missing_labels
         ]
-        lines += sentinels.volumes.preview(pods)
+        lines += volumes.preview(pods)
         if any(map(may_be_stranded, pods)):
-            with sentinels.connect() as connections:
+            with closing(SentinelAuthCheck(discovery, inputs)) as connections:
                 reports, _ = connections.query()
             lines += describe_stranded(stranded_sentinels(pods, reports))
-        pending = PendingWrites(sentinels.ref.workload_revision, templates or {})
-        if pending.has_unknown_template(sentinels.discovery):
+        pending = PendingWrites(inputs.workload_revision, templates or {})
+        if pending.has_unknown_template(discovery):
             lines.append(UNKNOWN_ROLLOUT)
-        planned = pending.applied_to(pods, sentinels.discovery)
+        planned = pending.applied_to(pods, discovery)
         if outdated := [member for member, pod in planned.items() if pod.needs_replacement]:
             order = _describe_order(outdated, ascending=any(awaits_lower_pod(pod, planned) for pod in pods))
             return [*lines, *describe_image_drift(planned), f"replace Sentinels: {order}"]
-        with sentinels.connect() as connections:
+        with closing(SentinelAuthCheck(discovery, inputs)) as connections:
             _, stale_password = connections.query()
         if stale_password:
             lines.append(f"restart Sentinels to load the changed password: {_describe_order(stale_password)}")
@@ -199,6 +165,10 @@ def preview_sentinel_rollout(inputs: SentinelInputs, templates: PlannedTemplates
 
 def _describe_order(members: Iterable[Member], *, ascending: bool = False) -> str:
     return ", then ".join(map(str, sorted(members, reverse=not ascending)))
+
+
+def _members(inputs: SentinelInputs) -> list[Sentinel]:
+    return [sentinel(ordinal) for ordinal in range(inputs.replicas)]
 
 
 def roll_out_sentinels(inputs: SentinelInputs, engine: Engine) -> None:
@@ -210,37 +180,35 @@ def roll_out_sentinels(inputs: SentinelInputs, engine: Engine) -> None:
     if inputs.paused:
         return
     api = kube_client(inputs, retry_s=API_RETRY_S)
-    with closing(WatchedSentinels(api, inputs.namespace, inputs.set_name, inputs.port)) as watched:
-        _roll_out(_sentinel_set(inputs, watched, PulumiOperation(engine)), engine)
-
-
-def _roll_out(sentinels: SentinelSet, engine: Engine) -> None:
-    discovery = sentinels.discovery
-    # After an unfinished pause, Pulumi does not write a StatefulSet whose inputs equal those in its state.
-    if (workload := discovery.workload()) is not None and not replicas_of(workload):
-        scale(discovery.api, discovery.namespace, workload, sentinels.ref.replicas)
-        engine.info(f"scaled StatefulSet {discovery.set_name} from 0 back to {sentinels.ref.replicas} Pods")
-    disown_template_defaults(discovery.api, discovery.namespace, discovery.workloads())
-    for step in restore_selector_labels(discovery.api, sentinels.pods()):
-        engine.info(step.message)
-    with sentinels.connect() as connections:
-        rollout = _SentinelRollout(sentinels, connections, engine)
-        rollout.roll_out()
-    rollout.canary.record_completed(sentinels.desired)
-    CodeStore(discovery.api, discovery.namespace, discovery.set_name, [sentinels.ref.owner]).delete_unused(engine)
+    with closing(WatchedSentinels(api, inputs.namespace, inputs.set_name, inputs.port)) as discovery:
+        # After an unfinished pause, Pulumi does not write a StatefulSet whose inputs equal those in its state.
+        if (workload := discovery.workload()) is not None and not replicas_of(workload):
+            scale(api, inputs.namespace, workload, inputs.replicas)
+            engine.info(f"scaled StatefulSet {inputs.set_name} from 0 back to {inputs.replicas} Pods")
+        disown_template_defaults(api, inputs.namespace, discovery.workloads())
+        for step in restore_selector_labels(api, read_pod_states(discovery, _members(inputs))):
+            engine.info(step.message)
+        with closing(SentinelAuthCheck(discovery, inputs)) as connections:
+            rollout = _SentinelRollout(inputs, discovery, connections, engine)
+            rollout.roll_out()
+        rollout.canary.record_completed(_members(inputs))
+        CodeStore(api, inputs.namespace, inputs.set_name, [inputs.owner]).delete_unused(engine)
 
 
 class _SentinelRollout(Rollout[Replace]):
     """One rolling update of a Sentinel set."""
 
-    def __init__(self, sentinels: SentinelSet, connections: SentinelAuthCheck, engine: Engine) -> None:
+    def __init__(
+        self, inputs: SentinelInputs, discovery: SentinelDiscovery, connections: SentinelAuthCheck, engine: Engine
+    ) -> None:
         super().__init__(engine, engine, pause_s=POLL_S)
-        self._sentinels = sentinels
+        self._members = _members(inputs)
+        self._discovery = discovery
         self._connections = connections
-        self._discovery = sentinels.discovery
-        self._deadline = Deadline.after(sentinels.ref.timeout_s)
-        self.canary = Canary(self._discovery, self._deadline)
-        self._evictor = Evictor(self._discovery.api, self._discovery.namespace, self._discovery.set_name, engine)
+        self._deadline = Deadline.after(inputs.timeout_s)
+        self.canary = Canary(discovery, self._deadline)
+        self._volumes = VolumeReplacer(discovery, inputs.volumes, PulumiOperation(engine))
+        self._evictor = Evictor(discovery.api, inputs.namespace, inputs.set_name, engine, self._deadline)
         self._dns = DnsExpiry(self._deadline)
         self._start_deadline = PodStartDeadline()
         self._sidecars = SidecarWatch()
@@ -249,43 +217,42 @@ class _SentinelRollout(Rollout[Replace]):
         self._ignored_names: frozenset[str] = frozenset()
 
     def _next_step(self, *, listed: bool) -> SentinelStep:
-        pods = () if listed else self._sentinels.pods()
+        pods = () if listed else self._volumes.read_pods(self._members)
         if listed or any(map(may_be_stranded, pods)):
             self._discovery.expire()
-            pods = self._sentinels.pods()
+            pods = self._volumes.read_pods(self._members)
         self._pods = pods
-        self._sentinels.volumes.repair(pods)
+        self._volumes.repair(pods)
         reports, stale_password = self._connections.query()
         for removal in self._evictor.force_delete(stranded_sentinels(pods, reports)):
             self.engine.info(removal.message)
         self._record_starts(pods, reports)
         self._update_ignored_names(reports)
-        waits = self._observe_waits(pods, reports)
+        workload = self._discovery.workload()
+        is_template_observed = workload is not None and is_observed(workload)
+        waits = self._observe_waits(pods, reports) if is_template_observed else NO_WAITS
 
-        desired = self._sentinels.desired
-        observed = ObservedSentinels(desired, rollout_pods(pods), reports, stale_password, self._ignored_names)
+        observed = ObservedSentinels(
+            rollout_pods(pods), reports, stale_password, self._ignored_names, is_template_observed
+        )
         step = plan_sentinel_rollout(observed, waits)
         # Only a replacement depends on the servers, so only now are they queried.
         if isinstance(step, Replace) and (rejecting := self._connections.servers_rejecting_password()):
-            password = Hold(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password")
-            step = plan_sentinel_rollout(observed, replace(waits, password=password))
+            step = plan_sentinel_rollout(replace(observed, rejecting_servers=rejecting), waits)
         if isinstance(step, Hold):
             self.canary.record_hold(step)
         return step
 
     def _observe_waits(self, pods: Sequence[PodState], responding: Collection[Member]) -> Waits:
         """Return the planner's input about the Pods. Raises BlockedError if a sidecar is stuck."""
-        workload = self._discovery.workload()
-        if workload is None or not is_observed(workload):
-            return Waits(controller=Hold("waiting for the StatefulSet controller to observe the update"))
         self.canary.begin(pods)
         observed = observe_canaries(self._discovery, pods)
-        if failure := self.canary.failure(observed):
+        if failure := self.canary.state(observed).failure():
             return Waits(failure=failure)
         self.canary.record_responses(pods, responding)
         self.canary.record_results(observed)
         sidecar = self._sidecars.hold(pods, responding)
-        return replace(self.canary.waits(observed), sidecar=sidecar, dns=self._dns.holds(pods, observed.now))
+        return replace(self.canary.state(observed).waits(), sidecar=sidecar, dns=self._dns.holds(pods, observed.now))
 
     def _record_starts(self, pods: Sequence[PodState], reports: Mapping[Member, Monitored]) -> None:
         """Count each responding Sentinel as progress. Raises BlockedError if another one's Pod cannot start."""
@@ -313,12 +280,12 @@ class _SentinelRollout(Rollout[Replace]):
         may_bypass = partial(may_bypass_for_sentinel, set_name=self._discovery.set_name, pods=self._pods)
         for member in step.members:
             pod = by_member[member]
-            self._sentinels.volumes.before_removal(pod, self._pods)
-            if not self._evictor.remove(pod, step, deadline=self._deadline.at, may_bypass=may_bypass):
+            self._volumes.before_removal(pod, self._pods)
+            if not self._evictor.remove(pod, step, may_bypass):
                 return  # Retry only after observing the other Sentinels again, because one may fail in the meantime.
             self.engine.info(describe_replacement(pod, step))
             self.canary.record_replaced(pod)
-            self._sentinels.volumes.after_removal(pod, may_hold_data=False)
+            self._volumes.after_removal(pod, may_hold_data=False)
         self._start_deadline.reset(step.members)
         self._deadline.record_replaced(step.members)
 

@@ -84,7 +84,7 @@ class ServerRollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseSte
 
     def _execute(self, step: Replace | SwitchPrimaries) -> None:
         if isinstance(step, SwitchPrimaries):
-            self._switch_over(step.primaries, self._view)
+            self._switch_over(step.primaries)
         elif not self._replacer.replace(step):
             self._reconcile(self._retry_eviction)
 
@@ -156,7 +156,7 @@ class ServerRollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseSte
         """Return the rollout planner's input, with the desired primaries as the preferred switchover targets."""
 
     @abstractmethod
-    def _switch_over(self, primaries: Mapping[int, int], view: ViewT) -> None:
+    def _switch_over(self, primaries: Mapping[int, int]) -> None:
         """Switch each shard in `primaries` over to the member with the given ordinal."""
 
 
@@ -196,8 +196,8 @@ class GroupRollout(ServerRollout[ReplicationSpec, ReplicationView, GroupAction])
     def _observed(self, spec: ReplicationSpec, view: ReplicationView) -> ObservedInstance:
         return ObservedGroup(replace(spec, primary=self.desired_primary), view, self._extra)
 
-    def _switch_over(self, primaries: Mapping[int, int], view: ReplicationView) -> None:
-        if (primary := serving_primary(self._current_spec(), view)) is not None:
+    def _switch_over(self, primaries: Mapping[int, int]) -> None:
+        if (primary := serving_primary(self._current_spec(), self._view)) is not None:
             self._loop.switch_over(Member(0, primaries[0]), primary)
 
 
@@ -241,7 +241,7 @@ class ClusterRollout(ServerRollout[ClusterSpec, ClusterView, Action]):
     def _observed(self, spec: ClusterSpec, view: ClusterView) -> ObservedInstance:
         return ObservedCluster(replace(spec, primaries=self._session.spec.primaries), view, self._extra)
 
-    def _switch_over(self, primaries: Mapping[int, int], view: ClusterView) -> None:  # noqa: ARG002 - observes again
+    def _switch_over(self, primaries: Mapping[int, int]) -> None:
         timeout_s = SWITCHOVER_TIMEOUT_S + (len(primaries) - 1) * EXTRA_SWITCHOVER_S
         self._loop.run_loop(replace(self._current_spec(), primaries=dict(primaries)), SwitchoverPlanner(), timeout_s)
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.operation import SILENT, Operation
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import with_added
@@ -29,7 +29,7 @@ from valkeyctl.operations.observe.volumes import VolumeTracker, sized_for
 class VolumeReplacer(VolumeTracker):
     """The replacer of the volumes of one set of Pods. Its methods raise KubeError."""
 
-    operation: Operation = SILENT
+    operation: Operation
 
     def repair(self, pods: Sequence[PodState]) -> None:
         """Correct the claim templates, and replace the deleted PVCs with ones that have their metadata. Idempotent.
