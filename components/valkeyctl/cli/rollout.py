@@ -50,7 +50,7 @@ def canary_conditions(discovery: MemberDiscovery) -> Iterator[Condition]:
             f"the new containers of {_names(unreliable)} have not run for `rollout.minReadySeconds` yet{effect}. "
             "If they never do, revert the change, and run `pulumi up`"
         )
-        yield Condition(CONTAINERS_PROVEN, Status.FALSE, "OnTrial", message)
+        yield Condition(CONTAINERS_PROVEN, Status.FALSE, "Pending", message)
 
 
 def with_volume_changes(discovery: MemberDiscovery, pods: Sequence[PodState]) -> Sequence[PodState]:

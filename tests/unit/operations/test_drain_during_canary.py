@@ -39,7 +39,7 @@ def with_canaries(age_s: int = 5, *, is_recorded: bool = True) -> Shard:
 def test_good_containers_hold_off_drains_only_for_the_wait_even_if_the_update_was_killed(*, is_recorded: bool) -> None:
     shard = with_canaries(is_recorded=is_recorded)
     assert outside_budget(shard) == [1, 2]
-    assert [condition.reason for condition in canary_conditions(shard)] == ["OnTrial"]
+    assert [condition.reason for condition in canary_conditions(shard)] == ["Pending"]
     shard.create(2, 60)
     assert outside_budget(shard) == []
     assert list(canary_conditions(shard)) == []

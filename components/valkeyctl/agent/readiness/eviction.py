@@ -36,7 +36,7 @@ CANARY_INTERVAL_S = 5.0
 """Seconds between the reads of the shard by a canary. A large rollout has hundreds of them."""
 SOURCE = "eviction"
 _BROKEN = "this Pod is not Ready, and not the last copy"
-_UNPROVEN = "the containers of this Pod are untried, so the old Pods must stay"
+_UNPROVEN = "the containers of this Pod are unproven, so the old Pods must stay"
 
 
 def may_have_data_in_memory(state: ServerState) -> bool:
