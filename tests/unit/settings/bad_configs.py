@@ -18,7 +18,7 @@ POLICIES = (
     "volatile-lru, volatile-lfu, volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, noeviction"
 )
 FEW = "a cluster with fewer than 3 shards cannot fail over; set allowFewShards: true to allow it for development"
-VERSIONS = "9.1 (9.1.5), 9.0 (9.0.9), 8.1 (8.1.13), 8.0 (8.0.14)"
+VERSIONS = "9.2 (9.2.2), 9.1 (9.1.5), 9.0 (9.0.9), 8.1 (8.1.13), 8.0 (8.0.14)"
 THIRDS = {"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}
 VOLUME = {"size": "1Gi"}
 ANY_KEY = f"unknown key; valid keys: {', '.join(sorted(keys_of('cluster')))}"
