@@ -15,6 +15,7 @@ from tests.support.core import VERSION_PARAMS
 from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.failover.lease import activity
 from valkeyctl.agent.server.client import connect_authenticated, info_fields
+from valkeyctl.dataplane import command_counts
 from valkeyctl.dataplane.auth.acl import ADMIN
 from valkeyctl.dataplane.connection.wire import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.replication.model import INFO_WITH_COMMANDS, NO_PRIMARY
@@ -153,10 +154,10 @@ def test_reset_of_the_statistics_hides_no_write(primary: Primary) -> None:
 
 def test_commands_are_classified_as_the_server_does(primary: Primary) -> None:
     writes = set(primary.commands_in("write"))
-    harmless = activity.NON_WRITING_COMMANDS | activity.IGNORED_COMMANDS
-    assert [name for name in writes if activity.is_among(name, harmless)] == []
-    assert [name for name in primary.commands_in("read") if not activity.is_among(name, harmless)] == []
-    assert writes.intersection(primary.commands_in("blocking")) == activity.BLOCKING_POPS
+    harmless = command_counts.NON_WRITING_COMMANDS | command_counts.IGNORED_COMMANDS
+    assert [name for name in writes if command_counts.is_among(name, harmless)] == []
+    assert [name for name in primary.commands_in("read") if not command_counts.is_among(name, harmless)] == []
+    assert writes.intersection(primary.commands_in("blocking")) == command_counts.BLOCKING_POPS
 
 
 def test_holder_promotes_its_demoted_server_again_without_its_replicas() -> None:

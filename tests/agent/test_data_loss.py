@@ -10,6 +10,7 @@ from tests.agent.group_pods import FIRST, INSTANCE
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, SENTINEL, formed_group
 from tests.dataplane import cluster_helpers
+from tests.dataplane.servers import NEWEST
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import ensure_job_status
 from valkeyctl.backup.report import timestamp
@@ -123,7 +124,7 @@ def test_failover_of_a_group_reports_the_write_that_it_lost(mode: str) -> None:
 
 
 def test_failover_of_a_cluster_reports_the_write_that_it_lost(cluster_api: Api) -> None:
-    with Pods(cluster_helpers.spec_of(1, 1), "9.1") as pods:
+    with Pods(cluster_helpers.spec_of(1, 1), NEWEST) as pods:
         cluster.form(pods)
         cluster.fill(pods, 0)
         crash_primary_ahead_of_its_replica(pods, "SET", "late", "value")
@@ -131,7 +132,7 @@ def test_failover_of_a_cluster_reports_the_write_that_it_lost(cluster_api: Api) 
 
 
 def test_unreplicated_pings_messages_and_expiry_are_no_lost_writes() -> None:
-    with formed_group("9.1", LEASE, replicas=1, repl_ping_replica_period="1") as (pods, _):
+    with formed_group(NEWEST, LEASE, replicas=1, repl_ping_replica_period="1") as (pods, _):
         with pods.client(FIRST) as client:
             client.set("key", "value", ex=3)
             client.execute_command("HSETEX", "hash", "EX", 3, "FIELDS", 1, "field", "value")

@@ -13,7 +13,7 @@ from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
 from tests.agent.killed_update import KilledError
 from tests.agent.pods import NAMESPACE, eventually
 from tests.dataplane.background import Background
-from tests.dataplane.servers import PORT, Server
+from tests.dataplane.servers import NEWEST, PORT, Server
 from tests.support.certificates import Authority
 from tests.support.consent import printed_code
 from valkeyctl.cli.collect import overview
@@ -150,6 +150,19 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
         eventually(lambda: pods.settled() and holder(pods) != primary, pods)
         assert pods.has_keys(pods.primaries()[0], keys)
         assert "only a new, empty instance" in failure(pods, spec)
+
+
+@pytest.mark.core
+@pytest.mark.slow
+def test_cutover_waits_for_writes_but_not_for_expiry(tmp_path: Path) -> None:
+    with source_server(tmp_path, NEWEST) as source, new_instance(NEWEST, 0) as pods:
+        pods.pulumi_up(source_input(source))
+        run(source, "EVAL", "for n = 1, 12000 do server.call('set', n, 1, 'px', 5 * n) end", 0)
+        with SourceWriter(source):
+            assert "still accepts writes" in failure(pods, None, timeout_s=4.0)
+        pods.pulumi_up(None, timeout_s=10.0)
+        assert pods.execute(FIRST, "GET", "counter") == run(source, "GET", "counter")
+        assert info(source, "keyspace")["db0"]["expires"]
 
 
 @pytest.mark.core

@@ -100,6 +100,10 @@ class Connection:
         """Return the fields of the default `INFO` sections."""
         return parse_info(self.call(("INFO",)))
 
+    def full_info(self) -> dict[str, str]:
+        """Return the fields of all `INFO` sections, which include the calls of each command."""
+        return parse_info(self.call(("INFO", "all")))
+
     def send(self, commands: bytes) -> None:
         """Send encoded commands without reading their replies."""
         # A server closes the connection after a protocol error. The next read returns that error, which is more useful.

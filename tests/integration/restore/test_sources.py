@@ -178,6 +178,18 @@ def test_keys_that_expire_during_the_copy_are_not_missing(
     assert target.contents() == origin.contents()
 
 
+def test_source_whose_keys_keep_expiring_is_copied_once(
+    pod: JobPod, origin: Servers, target: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cutover, "QUIET_S", 1.0)
+    add_reader(origin)
+    origin.write(*(("SET", f"brief:{number}", 1, "PX", 1 + 10 * number) for number in range(3000)))
+    wait_until(lambda: int(info(origin.first)["expired_keys"]) >= 50)
+    with repeating(lambda: origin.on_all(("GET", "key:1"))):
+        assert pod.run("restore", *source(origin), *READER, into=target).result["warnings"] == []
+    assert "cmdstat_client|id" not in info(origin.first, "commandstats")
+
+
 def test_first_ttl_that_is_set_during_the_copy_is_not_dropped(
     pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
 ) -> None:

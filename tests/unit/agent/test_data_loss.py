@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.agent.fakes import eventually, fake_local, make_environment
+from tests.unit.dataplane.test_command_counts import counters
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent import data_loss, history
 from valkeyctl.agent.recovery import empty_restart
@@ -72,14 +73,12 @@ def test_write_to_a_second_primary_is_lost_if_the_first_one_stays() -> None:
     assert write.missing_bytes(ServerInfo({"role": "master", "master_replid": "old"})) == 50
 
 
-@pytest.mark.parametrize(
-    ("version", "changes", "is_write"), [("9.2.2", 5, False), ("9.2.2", 6, True), ("9.1.5", 5, True)]
-)
-def test_expired_keys_are_no_write(version: str, changes: int, *, is_write: bool) -> None:
-    fields = {"role": "master", "master_replid": "one", "valkey_version": version}
-    before = {"master_repl_offset": "100", "rdb_changes_since_last_save": "0", "db0": "keys=9,expires=9"}
-    after = {"master_repl_offset": "200", "rdb_changes_since_last_save": str(changes), "db0": "keys=4,expires=4"}
-    assert (write_between(ServerInfo(fields | before), ServerInfo(fields | after)) is not None) is is_write
+@pytest.mark.parametrize("sets", [0, 1])
+def test_expiry_is_no_write_and_hides_none(sets: int) -> None:
+    fields = {"role": "master", "master_replid": "one"}
+    before = fields | counters(polls=1) | {"master_repl_offset": "100"}
+    after = fields | counters(changes=5, fields=5, set=sets) | {"master_repl_offset": "200"}
+    assert (write_between(ServerInfo(before), ServerInfo(after)) is not None) == bool(sets)
 
 
 def test_report_returns_during_an_outage_and_arrives_after_it(

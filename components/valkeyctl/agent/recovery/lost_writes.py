@@ -2,8 +2,7 @@
 
 A promoted server reports where it left its predecessor's replication stream, in `master_replid2` and
 `second_repl_offset`. A higher offset of the predecessor proves no loss, because pings, published messages, expiry and
-eviction advance it too. Only commands that change data also advance `rdb_changes_since_last_save`, and from Valkey
-9.2 on the keys that expire.
+eviction advance it too. So a loss also needs a change that `has_changed_by_write` attributes to a client.
 """
 
 import threading
@@ -15,8 +14,8 @@ from valkeyctl.agent.local_member import POLL_WAIT_S, LocalMember
 from valkeyctl.agent.server.client import replication_info
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.write_pause import Upstream
+from valkeyctl.dataplane.command_counts import CHANGES, has_changed_by_write
 from valkeyctl.dataplane.connection.wire import MalformedReplyError
-from valkeyctl.dataplane.info import is_database, minor_version_tuple, parse_subfields
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Poll
 
@@ -53,8 +52,8 @@ class ObservedWrite:
 def write_between(before: ServerInfo, after: ServerInfo) -> ObservedWrite | None:
     """Return the write that two polls of one primary prove, or None. A save in between can hide it. Pure."""
     is_same_primary = before.is_primary and after.is_primary and _stream(before) == _stream(after)
-    changes = _changes(after) - _changes(before)
-    if is_same_primary and changes > _changes_from_expiry(before, after) and after.offset > before.offset:
+    has_advanced = is_same_primary and _changes(after) > _changes(before) and after.offset > before.offset
+    if has_advanced and has_changed_by_write(before.fields, after.fields):
         return ObservedWrite(_stream(after), before.offset, after.offset, after.fields.get("master_replid2"))
     return None
 
@@ -64,18 +63,7 @@ def _stream(server: ServerInfo) -> str:
 
 
 def _changes(server: ServerInfo) -> int:
-    return int(server.fields.get("rdb_changes_since_last_save", "0"))
-
-
-def _changes_from_expiry(before: ServerInfo, after: ServerInfo) -> int:
-    """Return how many of the changes between two polls may be expired keys."""
-    if (minor_version_tuple(after.fields.get("valkey_version", "")) or (0, 0)) < (9, 2):
-        return 0
-    return max(0, _expiring_keys(before) - _expiring_keys(after))
-
-
-def _expiring_keys(server: ServerInfo) -> int:
-    return sum(int(parse_subfields(value)["expires"]) for name, value in server.fields.items() if is_database(name))
+    return int(server.fields.get(CHANGES, "0"))
 
 
 class LostWriteDetector:

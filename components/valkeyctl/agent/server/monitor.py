@@ -13,6 +13,7 @@ from valkeyctl.agent.server.client import connect_authenticated, string_reply
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.command_counts import EXPIRY_SECTIONS, counts_expiry_as_change
 from valkeyctl.dataplane.connection.wire import Command, MalformedReplyError, RawErrorReply, Reply, ServerConnection
 from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, OBSERVATION
 
@@ -44,6 +45,12 @@ class PollQuery:
     commands: tuple[Command, ...]
     read: Callable[[ServerState, Sequence[Reply]], ServerState]
     idle_interval_s: float = IDLE_POLL_S
+
+    def commands_after(self, state: ServerState) -> tuple[Command, ...]:
+        """Return the commands of the next poll. Only a server that needs `EXPIRY_SECTIONS` pays for them."""
+        if not counts_expiry_as_change(state.fields):
+            return self.commands
+        return tuple((*command, *EXPIRY_SECTIONS) if command[0] == "INFO" else command for command in self.commands)
 
 
 def _read_cluster_replies(state: ServerState, replies: Sequence[Reply]) -> ServerState:
@@ -184,7 +191,7 @@ class ServerPoller:
 
     def _poll(self, link: ServerConnection, worker: Worker) -> None:
         began_at = time.monotonic()
-        link.send(*self._query.commands)
+        link.send(*self._query.commands_after(self._last_response))
         # A late reply counts. A server that is merely slow would time out every new connection too, and lose its Lease.
         while not select.select([link], [], [], REPLY_TIMEOUT_S)[0]:
             self._handle_error(TimeoutError())

@@ -45,9 +45,9 @@ def connect(api: Api, namespace: str, source: SourceConfig) -> ServerConnection:
 
 
 def read_info(link: ServerConnection, source: SourceConfig) -> Mapping[str, str]:
-    """Return the fields of the source's `INFO`. Raises a ValkeyctlError."""
+    """Return the fields of the source's `INFO`, with the calls of each command. Raises a ValkeyctlError."""
     try:
-        reply = link.execute(("INFO",))[0]
+        reply = link.execute(("INFO", "all"))[0]
         if not isinstance(reply, RawErrorReply):
             return info_fields(reply)
     except (OSError, MalformedReplyError) as error:

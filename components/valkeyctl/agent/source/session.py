@@ -31,6 +31,7 @@ from valkeyctl.agent.source.report import (
     waiting_client_name,
 )
 from valkeyctl.dataplane.auth.acl import REPLICATION
+from valkeyctl.dataplane.command_counts import CHANGES, has_changed_by_write
 from valkeyctl.dataplane.connection.tls import context_of, load_pair
 from valkeyctl.dataplane.connection.wire import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -97,6 +98,16 @@ def divergence(record: SourceRecord | None, source: SourceSample) -> str:
         return f"the source lacks the last {missing:,} bytes of the writes that this instance accepted"
     has_restarted = record.replication_id == history.second_id and source.uptime_s < source.at - record.heard_at
     return f"the source has restarted from a snapshot that is {missing:,} bytes behind" if has_restarted else ""
+
+
+def may_be_written(before: Mapping[str, str], after: Mapping[str, str]) -> bool:
+    """Return whether the source may have accepted a write between two `INFO` replies. Pure."""
+    if not before or before.get("run_id") != after.get("run_id"):
+        return True
+    if CHANGES in after:
+        return has_changed_by_write(before, after)
+    # The offset is the last resort, because it also advances with `PING`, expired keys and the messages of Sentinels.
+    return before.get("master_repl_offset") != after.get("master_repl_offset")
 
 
 class Position:
@@ -185,7 +196,7 @@ class SourceSession:
         self._stored: SourceRecord | None = None
         self._is_usable = False
         self._link = KeptConnection(lambda: connection.connect(local.api(), self._env.namespace, source))
-        self._writes: tuple[str | None, ...] = ()
+        self._last_info: Mapping[str, str] = {}
         self._written_at = 0.0
         self._awaits_fence = False
 
@@ -230,11 +241,9 @@ class SourceSession:
             # The address of an instance leads to another server once this one has been demoted.
             if info.get("role") == "master" or not self.source.standby:
                 on_exit.pop_all()
-        # Not the replication offset, which also advances with `PING`, expired keys and the messages of Sentinels.
-        writes = (info.get("run_id"), info.get("rdb_changes_since_last_save") or info.get("master_repl_offset"))
-        if writes != self._writes:
-            self._writes = writes
+        if may_be_written(self._last_info, info):
             self._written_at = time.monotonic()
+        self._last_info = info
         return info
 
     def _compare(self, info: Mapping[str, str]) -> SourceReport:

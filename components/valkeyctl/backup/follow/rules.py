@@ -1,18 +1,17 @@
 """What the `INFO` fields of a followed source show: writes, the loss of its data, and differences to the copy. Pure."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from valkeyctl.backup.dataset import volatile_hash_count
 from valkeyctl.backup.restore.counts import Keyspace
-from valkeyctl.dataplane.info import key_count, minor_version_tuple, parse_subfields
+from valkeyctl.dataplane.command_counts import CHANGES, has_changed_by_write, has_saved
+from valkeyctl.dataplane.info import key_count, parse_subfields
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.records.follow import FollowReport
 
 Info = Mapping[str, str]
 
-_CHANGES = "rdb_changes_since_last_save"
-_SAVES = ("rdb_last_save_time", "rdb_saves")
 #: Before Valkey 9.2, and in Redis, these commands change a stream without a report.
 _GROUP_COMMANDS = ("xack", "xautoclaim", "xclaim", "xgroup", "xreadgroup", "xsetid")
 #: The share of the keys with a TTL that may have expired without being deleted. Source: `expire.c` of Redis 6.
@@ -48,41 +47,18 @@ def _calls(info: Info, *commands: str) -> int:
     return sum(calls[command] for command in commands)
 
 
-def has_saved(before: Info, after: Info) -> bool:
-    """Return whether an RDB save has ended between two observations of a server. It resets the count of changes."""
-    return any(before.get(name) != after.get(name) for name in _SAVES)
-
-
-def counts_expiry_as_change(info: Info) -> bool:
-    """Return whether the server's count of changes includes the keys and fields that expire."""
-    return (minor_version_tuple(info.get("valkey_version", "")) or (0, 0)) >= (9, 2)
-
-
-def is_written(before: Info, after: Info, *, has_reports: bool, write_commands: Collection[str] = ()) -> bool:
+def is_written(before: Info, after: Info, *, has_reports: bool) -> bool:
     """Return whether a client may have written between two observations of a server.
 
     Reports alone do not show that, because keys keep expiring when all clients have stopped. They decide only if the
-    count of changes cannot. For a server that `counts_expiry_as_change`, pass the names of its `write_commands`.
+    count of changes cannot.
     """
     if before.get("evicted_keys") != after.get("evicted_keys"):
         return True
-    if _CHANGES not in after or has_saved(before, after):
-        has_later_changes = after.get(_CHANGES, "0") != "0"
+    if CHANGES not in after or has_saved(before, after):
+        has_later_changes = after.get(CHANGES, "0") != "0"
         return has_reports or has_later_changes or group_command_count(before) != group_command_count(after)
-    if before.get(_CHANGES) == after[_CHANGES]:
-        return False
-    return not (write_commands and _is_only_expiry(before, after, write_commands))
-
-
-def _is_only_expiry(before: Info, after: Info, write_commands: Collection[str]) -> bool:
-    """Return whether expiry explains all changes.
-
-    The counts alone could hide a write, because a key that expires when a client reads it is not counted as a change.
-    """
-    changes = int(after[_CHANGES]) - int(before.get(_CHANGES, 0))
-    expired = sum(int(after.get(name, 0)) - int(before.get(name, 0)) for name in ("expired_keys", "expired_fields"))
-    statistics = (f"cmdstat_{command}" for command in write_commands)
-    return changes <= expired and all(before.get(name) == after.get(name) for name in statistics)
+    return has_changed_by_write(before, after)
 
 
 def keys_by_history(servers: Sequence[Info]) -> dict[str, int]:

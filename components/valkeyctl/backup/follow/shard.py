@@ -7,7 +7,7 @@ from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError, encode
-from valkeyctl.backup.follow.rules import Info, counts_expiry_as_change, identity_of, is_written, swap_count
+from valkeyctl.backup.follow.rules import Info, identity_of, is_written, swap_count
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.counts import Keyspace
 from valkeyctl.backup.restore.reader import Entry, Expiry, request_entries
@@ -64,7 +64,6 @@ class SourceShard:
         self.first_info = self.info
         self.databases = set(Keyspace.of(self.info).databases)
         self.expiry = Expiry.of(self.info)
-        self._write_commands = self._list_write_commands() if counts_expiry_as_change(self.info) else []
 
     def observe(self, changed: set[bytes]) -> bool:
         """Add the keys of all writes before this call to `changed`. Return whether a client has written since the last.
@@ -81,7 +80,7 @@ class SourceShard:
         if swap_count(self.info) != swap_count(before):
             raise self._replaced()
         self.require_settled()
-        return is_written(before, self.info, has_reports=has_reports, write_commands=self._write_commands)
+        return is_written(before, self.info, has_reports=has_reports)
 
     def require_settled(self) -> None:
         """Raise UnavailableError unless the server has all keys of its slots, and no other server serves any."""
@@ -130,9 +129,6 @@ class SourceShard:
                 if len(changed) > MAX_BACKLOG_KEYS:
                     raise too_many_changes()
         return has_reports
-
-    def _list_write_commands(self) -> list[str]:
-        return [name.decode().lower() for name in self.server.call(("COMMAND", "LIST", "FILTERBY", "ACLCAT", "write"))]
 
     def _read_info(self) -> Info:
         self.server.send(encode(("INFO",)) + encode(("INFO", "commandstats")))

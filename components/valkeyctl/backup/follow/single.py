@@ -7,11 +7,12 @@ from functools import partial
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.follow import cutover
 from valkeyctl.backup.follow.mirror import Sides, open_mirror
-from valkeyctl.backup.follow.rules import Info, has_saved, identity_of, is_written
+from valkeyctl.backup.follow.rules import Info, identity_of, is_written
 from valkeyctl.backup.follow.shard import TrackingDeniedError
 from valkeyctl.backup.report import PermanentError, Reporter, Throttle
 from valkeyctl.backup.restore.copy import Restored, restore, retrying
 from valkeyctl.backup.restore.source import Source
+from valkeyctl.dataplane.command_counts import has_saved
 from valkeyctl.dataplane.wait import FAST_POLL_S
 
 #: How often a source that does not report its changes is copied before it counts as being written.
@@ -53,7 +54,7 @@ def _observe(source: Source) -> list[Info]:
     servers: list[Info] = []
     for address in source.discover():
         with source.connect(address) as server:
-            servers.append(server.info())
+            servers.append(server.full_info())
     return servers
 
 

@@ -13,6 +13,7 @@ from valkeyctl.backup.dataset import MORE_MEMORY
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.field_expiry import VOLATILE_HASH, last_field_expiry
 from valkeyctl.backup.restore.reader import Entry, payload_bytes
+from valkeyctl.dataplane.command_counts import has_changed_by_write, has_saved
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import is_database, parse_subfields
 from valkeyctl.dataplane.model import pluralize
@@ -24,8 +25,6 @@ _Buckets = defaultdict[int, Counter[int]]
 _BUCKET_MS = 10_000
 _HORIZON_MS = 7 * 86_400_000
 """Later expiration times share one bucket, so that memory use does not grow with the dataset."""
-_CHANGE_FIELDS = ("rdb_changes_since_last_save", "rdb_last_save_time", "evicted_keys")
-"""The `INFO` fields of which at least one changes with every write. Expiration does too, from Valkey 9.2 on."""
 
 
 @dataclass
@@ -118,7 +117,8 @@ class Tally:
         copied = self._persistent - self._persistent_before_source
         # Without any write, a hash disappears when its last field expires.
         lasting = Keyspace.of(before).persistent & Keyspace.of(after).persistent
-        if any(before.get(change) != after.get(change) for change in _CHANGE_FIELDS):
+        has_evicted = before.get("evicted_keys") != after.get("evicted_keys")
+        if has_evicted or has_saved(before, after) or has_changed_by_write(before, after):
             self.changed_sources.append(name)
         elif missed := lasting - copied:
             database = min(missed)

@@ -39,7 +39,7 @@ class Transfer:
 
     def copy_server(self, server: Connection) -> None:
         """Copy what a server has, with commands that only read."""
-        before = server.info()
+        before = server.full_info()
         self.tally.begin_source()
         expiry = Expiry.of(before)
         with self.instance.connect(self.primaries) as target:
@@ -53,7 +53,7 @@ class Transfer:
                     target.write(dumped=batch)
                     self._count(database, batch)
                     self.tally.note_payloads(database, batch)
-        self.tally.finish_source(server.name, before, server.info())
+        self.tally.finish_source(server.name, before, server.full_info())
 
     def copy_file(self, file: OriginFile) -> None:
         """Copy each key of a file, or count it as expired. The scratch server holds a batch or large key at a time."""

@@ -199,7 +199,7 @@ _KEY_BUILDING_RULES = (
 """The rules with which `_restore` writes strings, and large keys in pieces. `%W` denies `SET … GET` and `HGET`."""
 SOURCE_COMMANDS = ("cluster|slots", "dump", "function|dump", "info", "pexpiretime", "pttl", "scan", "select")
 """The commands that a restore runs on a running source, as a user that the spec names. None of them writes."""
-TRACKING_COMMANDS = ("client|id", "client|tracking", "cluster|nodes", "command|list", "ping", "randomkey", "subscribe")
+TRACKING_COMMANDS = ("client|id", "client|tracking", "cluster|nodes", "ping", "randomkey", "subscribe")
 """The additional commands with which a copy keeps up with a source that is being written."""
 INVALIDATION_CHANNEL = "__redis__:invalidate"
 """The channel on which a source reports its changed keys."""
