@@ -24,6 +24,8 @@ START_AT_INFO_AGE_MS = range(550, 650)
 The leader promotes within 300 ms, and notices that at its next `INFO`, which it sends once a second. Clients wait
 for both, so that `INFO` should come just after the promotion.
 """
+_START_TIMEOUT_S = 2.4
+"""Seconds to wait for that age, while writes continue. It comes twice in this time, because a slow poll can miss it."""
 _SENTINEL_POLL_S = 0.02
 _SELECTING = ("wait_start", "select_slave", "send_slaveof_noone")
 """The values of `failover-state` before the leader has sent the promotion."""
@@ -45,7 +47,7 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
     def run(self, catch_up_s: float = CATCH_UP_S) -> None:
         """Switch over as `SwitchoverDriver.run` does. Unless `is_urgent`, await the moment of the shortest gap."""
         if not self.is_urgent:
-            Poll("the Sentinel's next INFO", 1.2, _SENTINEL_POLL_S).until(self._is_info_due_soon)
+            Poll("the Sentinel's next INFO", _START_TIMEOUT_S, _SENTINEL_POLL_S).until(self._is_info_due_soon)
         super().run(catch_up_s)
 
     def _is_info_due_soon(self) -> bool:
