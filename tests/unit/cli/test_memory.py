@@ -4,6 +4,7 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import S00, S01, S10, absent, change, formed
 from valkeyctl.cli.memory import limit_conditions, memory_conditions, sentinel_memory_conditions
+from valkeyctl.cli.overrides.setting import _warnings
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Endpoint
@@ -103,3 +104,12 @@ def test_small_headroom_gets_a_suggested_limit() -> None:
         assert fact in messages["NearLimit"]
         assert "512Mi" in messages["NearLimit"]
     assert limit_messages(limits, killed="agent") == {}
+
+
+@pytest.mark.parametrize(
+    ("spec_mib", "override_mib", "warns"), [(825, 700, False), (825, 900, True), (518, 700, True), (400, 500, False)]
+)
+def test_config_set_warns_of_headroom_only_if_it_takes_some(spec_mib, override_mib, warns):
+    """At 1Gi, Valkey 9.2 has a default of 825 MiB, so an override below it leaves more room."""
+    lines = _warnings("maxmemory", str(override_mib * MIB), str(spec_mib * MIB), 1024 * MIB)
+    assert any("of the memory limit" in line for line in lines) is warns

@@ -138,9 +138,9 @@ def _loss_of(found: FoundInstance, pool: ConnectionPool, name: str, value: str) 
 
 
 def _warnings(name: str, value: str, usual: str, memory_limit: int | None) -> list[str]:
-    lines: list[str] = []
-    if tightens(name, value, usual):
-        lines.append("If that return would evict keys or reject writes, it waits, and an alert fires.")
+    if not tightens(name, value, usual):
+        return []
+    lines = ["If that return would evict keys or reject writes, it waits, and an alert fires."]
     if name == MAXMEMORY and memory_limit and int(value) > MemoryBudget(memory_limit).maxmemory:
         lines.append(
             f"That is {int(value) / memory_limit:.0%} of the memory limit. On a full server with many writes, "
