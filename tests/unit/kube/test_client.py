@@ -59,6 +59,15 @@ def test_agent_is_advised_of_its_service_account(api: Api, fake: FakeApi, status
         Api(replace(api.target, in_pod=True)).get(PATH)
 
 
+@pytest.mark.parametrize("in_pod", [False, True])
+def test_full_quota_is_not_called_a_missing_permission(api: Api, fake: FakeApi, *, in_pod: bool) -> None:
+    fake.put(PATH, {})
+    fake.admission = lambda _known, _changed: 'configmaps "one" is forbidden: exceeded quota: q'
+    with pytest.raises(ApiForbiddenError) as raised:
+        Api(replace(api.target, in_pod=in_pod)).merge(PATH, {"data": {"key": "value"}})
+    assert "ResourceQuota" in raised.value.remedy
+
+
 def test_find_returns_none_only_for_404(api: Api, fake: FakeApi) -> None:
     assert api.find(PATH) is None
     fake.fault = lambda _method, _path: 403

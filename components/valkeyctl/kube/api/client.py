@@ -64,6 +64,9 @@ _POD_REMEDIES = {
     401: "The token is invalid once the Pod or its ServiceAccount is deleted. `pulumi up` restores the latter.",
     403: "Grant this permission to the ServiceAccount. `pulumi up` restores the Roles of an instance.",
 }
+#: A full ResourceQuota also gives status 403. Only the message distinguishes it from a missing permission.
+_QUOTA_FULL = "exceeded quota"
+_QUOTA_REMEDY = "Raise the ResourceQuota, or delete unused objects that count toward it."
 _POD_NETWORK_REMEDY = "Check that the API server is running, and that NetworkPolicies let this Pod reach it."
 
 
@@ -415,7 +418,9 @@ class Api:
         remedies = _POD_REMEDIES if self.target.in_pod else _USER_REMEDIES
         outcome = "was not authenticated" if code == 401 else "failed"
         what = f"{self._describe(method, path)} {outcome}"
-        return kind(what, cause=_message_of(response), remedy=remedies.get(code, ""), status=code)
+        cause = _message_of(response)
+        remedy = _QUOTA_REMEDY if _QUOTA_FULL in cause else remedies.get(code, "")
+        return kind(what, cause=cause, remedy=remedy, status=code)
 
 
 def describe_redirect(status: int, headers: Mapping[str, str]) -> str:
