@@ -17,7 +17,8 @@ from valkeyctl.providers.bundle.bytecode import Bytecode, agent_bytecode
 from valkeyctl.providers.bundle.packing import pack, unpack
 from valkeyctl.providers.run import Request
 
-_SLOW_START = "Pods will take longer to start"
+#: Missing bytecode is no drift, so an update of the same code does not try again.
+_SLOW_START = "Pods will take longer to start until the agent's code changes"
 
 
 class PodCodeProvider(Provider):
@@ -115,8 +116,8 @@ def _write_bytecode(store: CodeStore, news: Props, engine: Engine) -> None:
             store.write_bytecode(name, bytecode.parts, news["labels"])
         else:
             engine.warn(
-                f"{_SLOW_START} until the agent's code changes: the bytecode for ConfigMap {name} was deleted or "
-                "changed, and this machine's Python compiles other bytes"
+                f"{_SLOW_START}: the bytecode for ConfigMap {name} was deleted or changed, "
+                "and this machine's Python compiles other bytes"
             )
     except ValkeyctlError as error:
         engine.warn(f"{_SLOW_START}: {error.render()}")

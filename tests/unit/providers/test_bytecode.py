@@ -217,7 +217,7 @@ def test_deleted_bytecode_keeps_its_digest(
     assert deploy(fake, state, "v1") == state
     assert f"{CONFIG_MAPS}v1" in fake.objects
     assert stored(fake) == ({"v1": b"laptop"} if machine is LAPTOP else {})
-    assert ("longer to start" in capsys.readouterr().err) == (machine is not LAPTOP)
+    assert ("longer to start until the agent's code changes" in capsys.readouterr().err) == (machine is not LAPTOP)
 
 
 def test_a_machine_that_cannot_compile_still_deploys(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
