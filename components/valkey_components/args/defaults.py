@@ -25,7 +25,7 @@ MOVED_KEYS: Mapping[str, str] = {
     "sidecars": "containers",
     "spreadPrimaries": "scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
     "metrics": "exporter and monitoring",
-    "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",
+    "tls": "networking.tls, as in `networking: {tls: {certificate: {generate: true}}}`",
 }
 
 

@@ -23,6 +23,7 @@ from valkeyctl.kube.labels import SHARD_LABEL, instance_labels
 from valkeyctl.operations.check import conflicts
 from valkeyctl.operations.check.network import client_auth
 from valkeyctl.operations.inputs.props import parse_inputs
+from valkeyctl.operations.report.preflight import describe_changes
 from valkeyctl.operations.steps.certificates import issuer as issuer_module
 from valkeyctl.operations.steps.certificates.issuer import Issuer, cover_load_balancers, describe_uncovered
 from valkeyctl.operations.steps.certificates.loading import CertificateUsers
@@ -114,6 +115,24 @@ def test_each_change_replaces_only_the_certificates_that_it_concerns(world: Worl
     second = world.up()
     assert changed(second, world.up(users=[])) == {"sessions-connection-app.crt"}
     assert "sessions-connection-app.key" not in world.data()
+
+
+def test_preview_of_a_rotation_gives_the_deadline_for_client_certificates(world: World) -> None:
+    world.up()
+    (line,) = world.issuer(rotateCa="a").planned_changes()
+    assert line.startswith("rotate the CA and all its certificates, and wait 180 s (`overlapSeconds`) for applications")
+
+
+def test_preview_names_the_login_by_certificate(world: World) -> None:
+    without, locked, by_certificate = (
+        world.props("Preflight sessions", users=users) for users in ([], [{"name": "app", "resetpass": True}], [APP])
+    )
+    assert list(describe_changes(change(without, by_certificate))) == [
+        "add user app: login by certificate; rules: none"
+    ]
+    assert list(describe_changes(change(locked, by_certificate))) == [
+        "change user app: no valid password (resetpass) -> login by certificate"
+    ]
 
 
 def test_tokens_rotate_once_and_a_revert_repeats_nothing(world: World) -> None:

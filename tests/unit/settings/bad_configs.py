@@ -293,9 +293,14 @@ BAD: dict[str, Bad] = {
         '.config.tls-port = "6380": is reserved: use `networking.tls`',
         '.config.tls-protocols = "TLSv1.3": has no effect without TLS; set networking.tls',
     ),
+    "TLS as a switch": _bad(
+        {"networking": {"tls": True}},
+        ".networking.tls = true: must be a map, such as {certificate: {generate: true}}, or null for no TLS",
+    ),
     "TLS as in valkey-operator": _bad(
         {"networking": {"tls": {"certificates": {"server": {"secretName": "tls"}}}}},
-        ".networking.tls.certificate: is required",
+        ".networking.tls.certificate: is required; write certificate: {generate: true}, or name a secretName or an "
+        "issuerRef in it",
         ".networking.tls.certificates = {…}: unknown key; write certificate.secretName instead of "
         "certificates.server.secretName",
     ),

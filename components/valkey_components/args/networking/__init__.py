@@ -9,7 +9,7 @@ from pydantic import AfterValidator, Field
 from ...names import object_name_problem
 from ..access import Access
 from ..deferred import Plain
-from ..validation import Model, Port, Problem, fail
+from ..validation import Model, Port, Problem, fail, map_or
 from .tls import Tls
 
 
@@ -112,10 +112,13 @@ def _cluster_domain(value: str) -> str:
     return value
 
 
+_TLS_IS_A_MAP = map_or({}, "must be a map, such as {certificate: {generate: true}}, or null for no TLS")
+
+
 class Networking(Model):
     """Network settings of an instance or a set of Sentinels."""
 
-    tls: Tls | None = Field(
+    tls: Annotated[Tls | None, _TLS_IS_A_MAP] = Field(
         default=None,
         description="Makes servers and Sentinels accept only TLS. Adding or removing it on a running instance "
         "requires `allowDowntime`.",

@@ -13,7 +13,7 @@ from ...config.versions import is_at_least
 from ...names import certificate_name, object_name_problem
 from ..deferred import Plain
 from ..users import User
-from ..validation import Model, ObjectName, Problem, SecretKeyName, ShortString, between, fail, map_or
+from ..validation import IfMissing, Model, ObjectName, Problem, SecretKeyName, ShortString, between, fail, map_or
 
 _CLIENT_AUTH = ("networking", "tls", "clientAuth")
 #: The upper bound of a common name in RFC 5280.
@@ -150,7 +150,8 @@ class ClientAuth(Model):
 
     def _problems(self) -> Iterator[Problem]:
         if self.mode == "none" and (self.certificate_user or self.ca):
-            yield Problem(("mode",), self.mode, "ignores client certificates; set it to optional or required")
+            reason = "is none, which ignores client certificates; set it to optional or required"
+            yield Problem(("mode",), self.mode, reason)
         if self.certificate_user == "CN" and self.ca:
             reason = (
                 "would let a CA in ca sign a certificate that logs in as a system user; use URI, or remove ca and use "
@@ -159,10 +160,15 @@ class ClientAuth(Model):
             yield Problem(("certificateUser",), self.certificate_user, reason)
 
 
+_CERTIFICATE_REQUIRED = IfMissing(
+    "is required; write certificate: {generate: true}, or name a secretName or an issuerRef in it"
+)
+
+
 class Tls(Model):
     """TLS settings. They apply to all connections: clients, replication, the cluster bus and Sentinels."""
 
-    certificate: Certificate = Field(description="Source of the certificate.")
+    certificate: Annotated[Certificate, _CERTIFICATE_REQUIRED] = Field(description="Source of the certificate.")
     client_auth: Annotated[ClientAuth, map_or(_MODES, "must be none, optional, required, or a map with mode")] = Field(
         default=ClientAuth(mode="none"),
         description="A map, or only the value of its `mode`.",
@@ -215,7 +221,7 @@ def login_problems(tls: Tls | None, users: Sequence[User], image: str) -> Iterat
     field = tls.client_auth.certificate_user if tls else None
     if field and not is_at_least(image, *_LOGIN_SINCE[field]):
         major, minor = _LOGIN_SINCE[field]
-        reason = f"requires an image whose tag shows Valkey {major}.{minor} or later"
+        reason = f"requires Valkey {major}.{minor} or later for {field}; set version, or an image whose tag shows it"
         yield Problem((*_CLIENT_AUTH, "certificateUser"), field, reason)
     for index, user in enumerate(users):
         if user.certificate and field is None:

@@ -104,16 +104,19 @@ def _describe_user_changes(previous: PreflightInputs, desired: PreflightInputs) 
             yield f"remove user {name}, and close its connections"
         elif old is None:
             rules = " ".join(one_line(rule, _MAX_RULE_LENGTH) for rule in _RULE.findall(new.rules))
-            yield f"add user {name}: {_describe_login(new)}; rules: {one_line(rules) or 'none'}"
-        elif old != new:
-            changes = "; ".join(_describe_user_change(old, new))
+            yield f"add user {name}: {_describe_login(new, desired)}; rules: {one_line(rules) or 'none'}"
+        else:
+            logins = (_describe_login(old, previous), _describe_login(new, desired))
             effect = ", and close its connections" if old.enabled and not new.enabled else ""
-            yield f"change user {name}{effect}: {changes}"
+            if changes := "; ".join(_describe_user_change(old, new, *logins)):
+                yield f"change user {name}{effect}: {changes}"
 
 
-def _describe_login(user: UserSpec) -> str:
+def _describe_login(user: UserSpec, inputs: PreflightInputs) -> str:
     if not user.enabled:
         return "disabled"
+    if inputs.tls and inputs.tls.generated and user.name in inputs.tls.generated.certificate_users:
+        return "login by certificate"
     if user.nopass:
         return "any password (nopass)"
     if user.secret is not None:
@@ -121,9 +124,9 @@ def _describe_login(user: UserSpec) -> str:
     return "password from `auth`" if user.name == DEFAULT else "no valid password (resetpass)"
 
 
-def _describe_user_change(old: UserSpec, new: UserSpec) -> Iterator[str]:
-    if _describe_login(old) != _describe_login(new):
-        yield f"{_describe_login(old)} -> {_describe_login(new)}"
+def _describe_user_change(old: UserSpec, new: UserSpec, old_login: str, new_login: str) -> Iterator[str]:
+    if old_login != new_login:
+        yield f"{old_login} -> {new_login}"
     before, after = (_RULE.findall(user.rules) for user in (old, new))
     for verb, rules, others in (("remove", before, after), ("add", after, before)):
         if differing := [one_line(rule, _MAX_RULE_LENGTH) for rule in rules if rule not in others]:

@@ -74,7 +74,11 @@ class Issuer:
             yield f"replace the lost CA in Secret {generated_ca_name(self._ca_owner)}, and all its certificates"
             return
         if self._owns_ca and (authority.previous or is_new_token(authority.tokens, self.settings.rotate_ca)):
-            yield "rotate the CA and all its certificates"
+            overlap = (
+                f", and wait {self.settings.overlap_s} s (`overlapSeconds`) for applications to load their new client "
+                "certificates"
+            )
+            yield f"rotate the CA and all its certificates{overlap if self.settings.clients else ''}"
             return
         data = decode_data(secret)
         issued = parse_record(data)
