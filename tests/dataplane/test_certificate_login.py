@@ -4,6 +4,7 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from tests.dataplane.servers import NEWEST, new_address
 from tests.dataplane.tls_server import HOST, TlsServer, tls_server
 from tests.support.certificates import Authority
 from tests.support.logins import NOBODY, REJECTED, wrap
+from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config.trust import TRUSTED_FILE, write_trusted_cas
 from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, SENTINEL
 
@@ -92,25 +94,45 @@ def test_unusable_source_is_reported_and_omitted(site: Site) -> None:
     assert "no PEM certificate" in problem
 
 
+def is_accepted(server: ssl.SSLContext, ca_file: Path) -> bool:
+    """Return whether `valkey-cli` accepts a server. It verifies one as a replica does, with OpenSSL."""
+    with socket.create_server((new_address(), 0)) as listener:
+        host, port = listener.getsockname()
+        command = [cli(URI_VERSION), "--tls", "--cacert", ca_file, "-h", host, "-p", str(port), "PING"]
+        with subprocess.Popen(command, stderr=subprocess.DEVNULL) as client, listener.accept()[0] as plain:
+            try:
+                server.wrap_socket(plain, server_side=True).close()
+            except ssl.SSLError, ConnectionError:
+                return False
+            finally:
+                client.kill()
+            return True
+
+
 def test_certificate_of_a_clients_ca_is_not_valid_for_a_server(site: Site) -> None:
-    """`valkey-cli` verifies a server as a replica does, with OpenSSL and the same file."""
-    trusted = site.server.environment.run / TRUSTED_FILE
+    assert is_accepted(site.root.server(HOST), site.root.ca)
+    assert not is_accepted(site.root.server(HOST), site.server.environment.run / TRUSTED_FILE)
 
-    def is_accepted(ca_file: Path) -> bool:
-        with socket.create_server((new_address(), 0)) as listener:
-            host, port = listener.getsockname()
-            command = [cli(URI_VERSION), "--tls", "--cacert", ca_file, "-h", host, "-p", str(port), "PING"]
-            with subprocess.Popen(command, stderr=subprocess.DEVNULL) as client, listener.accept()[0] as plain:
-                try:
-                    site.root.server(HOST).wrap_socket(plain, server_side=True).close()
-                except ssl.SSLError, ConnectionError:
-                    return False
-                finally:
-                    client.kill()
-                return True
 
-    assert is_accepted(site.root.ca)
-    assert not is_accepted(trusted)
+def test_members_accept_each_other_if_the_clients_bundle_has_their_intermediate_ca(tmp_path: Path) -> None:
+    root = Authority(tmp_path / "root")
+    issuing, other = (Authority(tmp_path / name, parent=root) for name in ("issuing", "other"))
+    environment = replace(make_environment(tmp_path), tls=tmp_path / "tls", client_cas=tmp_path / "cas")
+    secret = issuing.secret(HOST)
+    files = {
+        "tls/ca.crt": root.pem,
+        "tls/tls.crt": secret["tls.crt"] + issuing.pem,
+        "tls/tls.key": secret["tls.key"],
+        "cas/0.crt": other.pem + issuing.pem + root.pem,
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    member = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    member.load_cert_chain(tmp_path / "tls/tls.crt", tmp_path / "tls/tls.key")
+    assert write_trusted_cas(environment) == []
+    assert is_accepted(member, environment.run / TRUSTED_FILE)
+    assert not is_accepted(other.server(HOST), environment.run / TRUSTED_FILE)
 
 
 def test_cluster_bus_accepts_a_clients_certificate(site: Site) -> None:

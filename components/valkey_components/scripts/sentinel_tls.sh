@@ -18,19 +18,28 @@ tls_hash() {
   cat "$tls/ca.crt" "$tls/tls.crt" "$tls/tls.key" ${client_cas:+"$client_cas"/*.crt} 2>/dev/null | sha256sum
 }
 
+# Prints each marker and each body of PEM file $1 on a line of its own, wherever the file has its line ends.
+pem_parts() {
+  tr -d ' \t\r\n' <"$1" | tr -s '-' '\n'
+}
+
 # Prints the certificates in file $1 with OpenSSL's trust settings for clients only, as client_cas.py does for servers.
+# A CA in the Sentinel's own chain gets no settings, because it must also verify the servers.
 only_for_clients() {
-  body=""
-  { cat "$1" && echo; } | tr -d '\r' | while read -r line; do
-    case "$line" in
-    "-----BEGIN CERTIFICATE-----") body="" ;;
-    "-----END CERTIFICATE-----")
+  own_chain=$(pem_parts "$tls/tls.crt") body=""
+  pem_parts "$1" | while read -r part; do
+    if [ "$part" = ENDCERTIFICATE ]; then
       echo "-----BEGIN TRUSTED CERTIFICATE-----"
-      { echo "$body" | base64 -d || :; printf '\060\014\060\012\006\010\053\006\001\005\005\007\003\002'; } | base64
+      {
+        echo "$body" | base64 -d || :
+        case "$own_chain" in
+        *"$body"*) ;;
+        *) printf '\060\014\060\012\006\010\053\006\001\005\005\007\003\002' ;;
+        esac
+      } | base64
       echo "-----END TRUSTED CERTIFICATE-----"
-      ;;
-    *) body="$body$line" ;;
-    esac
+    fi
+    body="$part"
   done
 }
 

@@ -54,9 +54,14 @@ def test_sentinel_restarts_only_for_a_certificate_with_client_authentication(ver
 
 def test_sentinel_trusts_the_clients_cas_as_the_servers_do(tmp_path: Path) -> None:
     own, clients, log = Authority(tmp_path / "own"), Authority(tmp_path / "clients"), tmp_path / "log"
+    issuing = Authority(tmp_path / "issuing", parent=own)
+    secret = {**issuing.secret("sentinel"), "ca.crt": own.pem}
+    secret["tls.crt"] += issuing.pem
+    # A byte order mark, a comment, Windows line ends, and two files that were joined without a line end.
+    bundle = f"\ufeff{clients.pem}# Ours - do not edit\n{issuing.pem.rstrip()}{own.pem}".replace("\n", "\r\n")
     truncated = "\n".join(line for number, line in enumerate(clients.pem.splitlines()) if number != 3)
-    files = {f"tls/{name}": text for name, text in own.secret("sentinel").items()}
-    files |= {"cas/0.crt": truncated, "cas/1.crt": f"# Ours\n{clients.pem}".replace("\n", "\r\n"), "start": "exit 0"}
+    files = {f"tls/{name}": text for name, text in secret.items()}
+    files |= {"cas/0.crt": truncated, "cas/1.crt": bundle, "start": "exit 0"}
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
@@ -73,5 +78,5 @@ def test_sentinel_trusts_the_clients_cas_as_the_servers_do(tmp_path: Path) -> No
     with log.open("w") as output:
         subprocess.run(["sh", str(SCRIPT)], env=environment, stdout=output, check=True, timeout=60)
     assert "cas/0.crt" in log.read_text()
-    expected = own.pem + restricted_bundle(clients.pem, require_uri_host=False)
+    expected = own.pem + restricted_bundle(bundle, require_uri_host=False, own_chain=secret["tls.crt"])
     assert (tmp_path / "trusted.crt").read_text().split() == expected.split()

@@ -9,7 +9,7 @@ import threading
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import read_consistent, read_text, replace_file
 from valkeyctl.dataplane.auth.client_cas import restricted_bundle
-from valkeyctl.dataplane.connection.tls import CA_FILE
+from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE
 
 TRUSTED_FILE = "trusted.crt"
 """The file with the instance's CAs, followed by those of `clientAuth.ca`. It exists only with that key."""
@@ -37,12 +37,13 @@ def write_trusted_cas(environment: Environment) -> list[str]:
     problems: list[str] = []
     with _lock:
         sources = sorted(environment.client_cas.glob("*.crt"))
-        own, *mounted = read_consistent((environment.tls / CA_FILE, *sources)).values()
-        bundles = [own.decode(errors="replace").rstrip() + "\n"]
-        for source, content in zip(sources, mounted, strict=True):
+        files = read_consistent((environment.tls / CA_FILE, environment.tls / CERT_FILE, *sources))
+        own_cas, own_chain, *mounted = (content.decode(errors="replace") for content in files.values())
+        has_login = bool(environment.certificate_user)
+        bundles = [own_cas.rstrip() + "\n"]
+        for source, pem in zip(sources, mounted, strict=True):
             try:
-                pem = content.decode(errors="replace")
-                bundles.append(restricted_bundle(pem, require_uri_host=bool(environment.certificate_user)))
+                bundles.append(restricted_bundle(pem, require_uri_host=has_login, own_chain=own_chain))
             except ValueError as error:
                 problems.append(f"the server does not trust networking.tls.clientAuth.ca[{source.stem}]: {error}")
         text = "".join(bundles)

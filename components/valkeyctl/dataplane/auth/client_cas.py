@@ -26,17 +26,21 @@ _NAME_CONSTRAINTS = bytes.fromhex("0603551d1e")
 _ONLY_CLIENTS = bytes.fromhex("300c300a06082b06010505070302")
 
 
-def restricted_bundle(pem: str, *, require_uri_host: bool) -> str:
+def restricted_bundle(pem: str, *, require_uri_host: bool, own_chain: str = "") -> str:
     """Return the CAs in a form with which their certificates are valid for clients, but not for servers.
 
     With `require_uri_host`, a certificate is also invalid if it has a URI other than `<scheme>://<host>…`, such as the
-    name of a system user. Raises ValueError, whose message says what is wrong with the bundle.
+    name of a system user. A CA that is also in `own_chain`, the servers' `tls.crt`, is not restricted: OpenSSL prefers
+    the trusted copy to the one that a server sends, so the members would reject each other.
+
+    Raises ValueError, whose message says what is wrong with the bundle.
     """
     if len(pem) > MAX_BUNDLE_BYTES:
         raise ValueError(f"it is larger than {MAX_BUNDLE_BYTES // 1024} KiB")
     bodies = PEM_CERTIFICATE.findall(pem)
     if not bodies:
         raise ValueError("it has no PEM certificate")
+    own_bodies = {"".join(body.split()) for body in PEM_CERTIFICATE.findall(own_chain)}
     blocks: list[str] = []
     for body in bodies:
         try:
@@ -46,9 +50,9 @@ def restricted_bundle(pem: str, *, require_uri_host: bool) -> str:
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_verify_locations(cadata=certificate)
         except (ValueError, ssl.SSLError) as error:
             raise ValueError("one of its certificates is malformed") from error
-        if require_uri_host:
-            certificate = _with_uri_constraint(certificate)
-        encoded = base64.encodebytes(certificate + _ONLY_CLIENTS).decode()
+        if "".join(body.split()) not in own_bodies:
+            certificate = (_with_uri_constraint(certificate) if require_uri_host else certificate) + _ONLY_CLIENTS
+        encoded = base64.encodebytes(certificate).decode()
         blocks.append(f"-----BEGIN TRUSTED CERTIFICATE-----\n{encoded}-----END TRUSTED CERTIFICATE-----\n")
     return "".join(blocks)
 
