@@ -101,6 +101,8 @@ ROTATED_ANNOTATION = "valkeyctl/rotated"
 USED_ROTATIONS_ANNOTATION = "valkeyctl/used-rotations"
 #: On the Secret of a generated certificate: the instance or set of Sentinels whose CA has signed it.
 CA_LABEL = "valkeyctl/ca"
+#: The end of the name of that Secret.
+GENERATED_CERTIFICATE_SUFFIX = "-generated-tls"
 #: On a Pod: the `resourceVersion` of a changed Secret. Any update of a Pod makes the kubelet refresh its mounts.
 SECRET_VERSION_ANNOTATION = "valkeyctl/secret-version"  # noqa: S105 - an annotation name
 
@@ -292,7 +294,7 @@ def generated_ca_name(owner: str) -> str:
 
 def generated_certificate_name(owner: str) -> str:
     """Return the name of the Secret with the generated certificates, given an instance's or a Sentinel set's name."""
-    return f"{owner}-generated-tls"
+    return f"{owner}{GENERATED_CERTIFICATE_SUFFIX}"
 
 
 def client_certificate_keys(connection_secret: str) -> tuple[str, str]:

@@ -16,6 +16,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
 from valkeyctl.kube.labels import (
+    GENERATED_CERTIFICATE_SUFFIX,
     INSTANCE_LABEL,
     OWNER_ANNOTATION,
     PASSWORD_VOLUME,
@@ -37,6 +38,7 @@ _GENERATED_REMEDY = (
     "Run `pulumi up` to generate a new password. If servers still use the lost one, it prints how to restore it."
 )
 _SYSTEM_REMEDY = "Run `pulumi up` without other changes. It generates new passwords, and running servers adopt them."
+_CERTIFICATE_REMEDY = "Run `pulumi up` without other changes. It issues new certificates, and running Pods load them."
 
 
 def read_credentials(
@@ -77,7 +79,13 @@ def read_credentials(
 
 def read_certificates(api: Api, namespace: str, name: str) -> Certificates:
     """Read the CA, certificate and key from a TLS Secret. Raises the same errors as `read_credentials`."""
-    return Certificates(*read_keys(api, namespace, name, (CA_FILE, CERT_FILE, KEY_FILE), "networking.tls.certificate"))
+    setting = "networking.tls.certificate"
+    try:
+        return Certificates(*read_keys(api, namespace, name, (CA_FILE, CERT_FILE, KEY_FILE), setting))
+    except SecretMissingError as error:
+        if not name.endswith(GENERATED_CERTIFICATE_SUFFIX):
+            raise
+        raise SecretMissingError(error.problem, where=setting, remedy=_CERTIFICATE_REMEDY) from error
 
 
 def read_keys(api: Api, namespace: str, name: str, keys: Sequence[str], hint: str) -> list[str]:

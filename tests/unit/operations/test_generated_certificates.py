@@ -20,6 +20,7 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import ExternalAddress
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.labels import SHARD_LABEL, instance_labels
+from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.check import conflicts
 from valkeyctl.operations.check.network import client_auth
 from valkeyctl.operations.inputs.props import parse_inputs
@@ -195,6 +196,13 @@ def test_damaged_secret_is_repaired(world: World, key: str) -> None:
     issuer.store.write(TLS, issuer.store.find(TLS), {**data, key: b"\xff"})
     assert list(issuer.planned_changes())
     assert world.up()["ca.crt"] == data["ca.crt"]
+
+
+def test_error_for_a_deleted_secret_names_the_update_that_restores_it(world: World) -> None:
+    api = world.issuer().store.api
+    for name, remedy in ((TLS, "Run `pulumi up` without other changes"), ("sessions-tls", "Create the Secret")):
+        with pytest.raises(SecretMissingError, match=remedy):
+            read_certificates(api, "valkey", name)
 
 
 def test_addresses_of_load_balancers_are_added_and_survive_a_rotation(world: World) -> None:
