@@ -79,7 +79,7 @@ DISTANT = {
     "create": "Deploy",
     "preview": "Preview",
     "status": "`valkeyctl status`",
-    "switchover": "Switchover, whole command",
+    "switchover": "Switchover with `pulumi up`",
     "switchover: write gap": "Write gap in that switchover",
 }
 #: The benchmark, the row and the description of each cost of an agent.
