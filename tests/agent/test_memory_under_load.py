@@ -4,7 +4,7 @@ import io
 import time
 from collections.abc import Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -21,6 +21,7 @@ from tests.dataplane.cluster_helpers import spec_of
 from tests.integration.backup.instances import loaded
 from tests.support.passwords import SYSTEM_PASSWORDS
 from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S
+from valkeyctl.backup.connection import Connection
 from valkeyctl.backup.creation.create import BackupRun
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import Reporter
@@ -33,7 +34,6 @@ from valkeyctl.dataplane.model import Member
 FULL = 220_000
 """More keys than fit into any `maxmemory` of these tests."""
 TIMEOUT_S = 120
-WRITERS = 10
 
 
 @contextmanager
@@ -51,33 +51,35 @@ def assert_no_stall(waits: Waits) -> None:
     assert waits.worst_minute_s < 6
 
 
+def overwrite_by_command(server: Connection) -> None:
+    for first in range(0, 100_000, 5000):
+        write(server, list(range(first, first + 5000)), value_bytes=1)
+
+
+def overwrite_by_script(server: Connection) -> None:
+    script = "for n = ARGV[1], ARGV[1] + 4999 do redis.call('SET', string.format('{k}%08d', n), 'x') end return 0"
+    for first in range(0, 100_000, 5000):
+        server.call(("EVAL", script, 1, "{k}declared", first))
+
+
 @pytest.mark.core
 @pytest.mark.slow
-def test_replica_that_freezes_in_its_full_sync_holds_up_no_write(version: str, tmp_path: Path) -> None:
-    """A forkless sync locks the keys that it has queued. The one that it is sending stays locked, and is not hit."""
+@pytest.mark.parametrize("overwrite", [overwrite_by_command, overwrite_by_script])
+def test_replica_that_freezes_in_its_full_sync_holds_up_no_write(version: str, tmp_path: Path, overwrite) -> None:
+    """A forkless sync locks the keys that it has queued, and the whole server if a script has not declared one."""
     with shard(version, replicas=0) as pods:
         fill(pods, 100_000)
         with throttled_replica(pods.pods[FIRST], tmp_path, bytes_per_s=10_000_000) as (replica, link):
             eventually(lambda: stats(pods)["current_save_keys_processed"], pods)
             link.is_flowing.clear()
-            waits: list[float] = []
-            with ExitStack() as stack:
-                # Each writer stops at the first locked key of its part, and all parts together have every key.
-                writers = [stack.enter_context(connect(pods)) for _ in range(WRITERS)]
+            with connect(pods) as server, ThreadPoolExecutor() as pool:
                 started = time.monotonic()
-                pool = stack.enter_context(ThreadPoolExecutor(WRITERS))
-
-                def overwrite(part: int) -> None:
-                    write(writers[part], list(range(part, 100_000, WRITERS)), value_bytes=1)
-                    waits.append(time.monotonic() - started)
-
-                futures = [pool.submit(overwrite, part) for part in range(WRITERS)]
-                eventually(lambda: len(waits) >= WRITERS - 1, pods, MAX_WAIT_S)
-                link.bytes_per_s = 0
-                link.is_flowing.set()
-                for future in futures:
-                    future.result()
-            print(sorted(waits))  # noqa: T201 - `-rP` shows it
+                try:
+                    pool.submit(overwrite, server).result(MAX_WAIT_S)
+                    print(time.monotonic() - started)  # noqa: T201 - `-rP` shows it
+                finally:
+                    link.bytes_per_s = 0
+                    link.is_flowing.set()
             with replica.client() as client:
                 eventually(lambda: client.info()["master_link_status"] == "up", pods, TIMEOUT_S)
                 eventually(lambda: client.dbsize() == 100_000 and client.strlen("{k}00099999") == 1, pods)

@@ -6,7 +6,8 @@
 # It writes the limit to the file `memory-limit`, and leaves two loops in the background:
 # - One answers each line on the FIFO `memory-request` with "LIMIT USED SOCKETS CHILD ENDED" on `memory-reply`, using
 #   builtins only. Sizes are in bytes, and USED includes SOCKETS. CHILD is the PID of the server's child, and ENDED that
-#   of the last one that this script ended; both can be 0. The request `end-child` ends the child first.
+#   of the last one that this script ended; both can be 0. The request `end-child` ends the child first, and
+#   `interrupt-sync` the write of a forkless sync.
 # - The other ends the child shortly before the container would be OOM-killed. It does not depend on the agent, which
 #   may be restarting or short of CPU.
 set -u
@@ -61,11 +62,26 @@ end_child() {
   echo "$child" >"$run/memory-ended" && kill -s "$signal" "$child"
 }
 
+# The thread of a forkless sync is the one that has kept the main thread's name. Valkey only logs SIGUSR2, but it
+# makes a blocked write return.
+interrupt_sync() {
+  read -r main_name <"/proc/$server/comm"
+  for task in "/proc/$server/task/"*; do
+    thread="${task##*/}"
+    if [ "$thread" != "$server" ] && read -r name <"$task/comm" && [ "$name" = "$main_name" ]; then
+      kill -s USR2 "$thread"
+    fi
+  done
+}
+
 answer_requests() {
   while read -r request <&3; do
     read_used
     find_child
-    if [ "$request" = end-child ]; then end_child; fi
+    case "$request" in
+    end-child) end_child ;;
+    interrupt-sync) interrupt_sync ;;
+    esac
     read -r ended <"$run/memory-ended"
     read_limit
     echo "$limit $used ${sockets:-0} $child ${ended:-0}" >&4

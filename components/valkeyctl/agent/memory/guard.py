@@ -11,15 +11,18 @@ from valkeyctl.agent.local_member import PodEvents
 from valkeyctl.agent.memory import clients
 from valkeyctl.agent.memory.backoff import Backoff, plan_backoff
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
-from valkeyctl.agent.memory.reading import Reading, Replica, Usage, read_usage
+from valkeyctl.agent.memory.reading import Reading, Replica, Usage, interrupt_sync, read_usage
 from valkeyctl.agent.memory.rules import Action, Cancel, Cause, End, EndReason, Pause, Rewrite, decide
+from valkeyctl.agent.memory.sockets import has_silent_peer
 from valkeyctl.agent.memory.state import State, observe
 from valkeyctl.agent.server.client import KeptConnection
 from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.agent.write_pause import WritePause
 from valkeyctl.dataplane.connection.wire import MalformedReplyError
+from valkeyctl.dataplane.info import FORKLESS_FIELD
 from valkeyctl.dataplane.memory_budget import MIB, SYNC_BACKOFF_S, SYNC_DELAY, MemoryBudget, limit_for_fork
+from valkeyctl.dataplane.wait import FAST_POLL_S, Poll
 from valkeyctl.kube.labels import MemoryEvent
 
 SOURCE = "memory"
@@ -32,6 +35,8 @@ QUERY_INTERVAL_S = 1.0
 """Seconds between two queries to a server whose usage is steady."""
 MIN_PROGRESS = 0.05
 """The smallest share of a full sync from which the size of its buffer is extrapolated."""
+SILENCE_S = 1.0
+"""Seconds for which to look for a silent peer, which does not show just before each probe of its connection."""
 
 
 class MemoryGuard:
@@ -62,9 +67,11 @@ class MemoryGuard:
             try:
                 self._check(usage)
                 interval_s = self._interval_s(usage)
-            except OSError, MalformedReplyError, ConfigSetError:
+            except (OSError, MalformedReplyError, ConfigSetError) as error:
                 # The monitor reports a server that is down or busy. The next query connects again.
                 self._connection.close()
+                if isinstance(error, TimeoutError):
+                    self._unblock()
                 interval_s = BUSY_INTERVAL_S if usage.child else IDLE_INTERVAL_S
             credit = MemoryBudget(usage.limit).stream_credit(usage.used)
             self._local.stream_credit.remaining = 0 if self._is_holding() else credit
@@ -97,6 +104,8 @@ class MemoryGuard:
         if not reading.usage.child and not isinstance(action, Pause | End) and self._limit_fragmentation(reading):
             action = decide(reading, self._state, is_fragmenting=True)
         self._apply(action, reading)
+        if self._state.is_cancelled:
+            interrupt_sync(self._environment.run)
         self._back_off(reading)
         for cause in clients.bound_buffers(self._connection.open(), reading, previous):
             self._events.warn(MemoryEvent.DISCONNECTED, f"disconnected clients: {cause}")
@@ -135,6 +144,22 @@ class MemoryGuard:
 
     def _cancel(self) -> None:
         self._connection.open().execute(("BGSAVE", "CANCEL"))
+        self._report_stalled_sync()
+
+    def _unblock(self) -> None:
+        """Interrupt a stalled forkless sync. The server's main thread waits for it if a script has not declared a key.
+
+        The sync may have begun after the last reading. If there is none, nothing happens.
+        """
+        if self._last is None or FORKLESS_FIELD not in self._last.info:
+            return
+        for _ in Poll("a silent peer", SILENCE_S, FAST_POLL_S):
+            if has_silent_peer():
+                interrupt_sync(self._environment.run)
+                if self._last.is_forkless_saving and not self._state.is_cancelled:
+                    self._report_stalled_sync()
+
+    def _report_stalled_sync(self) -> None:
         self._state = replace(self._state.after_giving_up(), is_cancelled=True)
         counters.CHILDREN_ENDED.inc()
         self._events.warn(
@@ -210,7 +235,7 @@ class MemoryGuard:
     def _interval_s(self, usage: Usage) -> float:
         """Return the seconds until the next check."""
         longest_s = IDLE_INTERVAL_S
-        if self._cap.cap or self._is_holding():
+        if self._cap.cap or self._is_holding() or self._state.is_cancelled:
             longest_s = BUSY_INTERVAL_S
         elif self._is_busy(usage):
             until_pause_s = (MemoryBudget(usage.limit).throttle_at - usage.used) / GROWTH_BYTES_PER_S

@@ -38,10 +38,24 @@ class Usage:
 def read_usage(run: Path, *, end_child: bool = False) -> Usage | None:
     """Return the usage, or None if the container is not running or has no memory limit. Never raises."""
     with suppress(OSError, ValueError, TypeError):
-        line = exchange_line(run / "memory-request", run / "memory-reply", "end-child" if end_child else "report")
+        line = _request(run, "end-child" if end_child else "report")
         usage = Usage(*map(int, line.split()))
         return usage if usage.limit >= MIB else None
     return None
+
+
+def interrupt_sync(run: Path) -> None:
+    """Interrupt the blocked write of a forkless sync, which no command can. Never raises.
+
+    It would otherwise keep its keys locked for twice `repl-timeout`. The write fails only if it has sent nothing yet,
+    so repeat this until the sync has ended.
+    """
+    with suppress(OSError):
+        _request(run, "interrupt-sync")
+
+
+def _request(run: Path, request: str) -> bytes:
+    return exchange_line(run / "memory-request", run / "memory-reply", request)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -70,7 +70,7 @@ class Rewrite:
 
 @dataclass(frozen=True)
 class Cancel:
-    """Cancel a forkless sync. Disconnecting its replica would not wake the thread, which keeps its keys locked."""
+    """Cancel a forkless sync, and interrupt its thread, which keeps keys locked even if its replica is closed."""
 
 
 Action = Run | Pause | End | Rewrite | Cancel

@@ -63,7 +63,7 @@ class State:
         fork: The running child, if there is one.
         forked_at: The last time at which the server had a child or a forkless save, or was told to start one.
         was_ended: The guard or `memory.sh` ended the latest fork or full sync.
-        is_cancelled: The guard has cancelled the running forkless sync, whose thread can take a minute to return.
+        is_cancelled: The guard has cancelled the running forkless sync.
         is_pausing: The last action was a pause.
         paused_at: The last time at which writes waited.
         wait_left_s: The part of `MAX_WAIT_S` that remains.
