@@ -27,6 +27,7 @@ def errors(**instances: Any) -> str:
             "dnsNames",
             "requires generate or issuerRef",
         ),
+        ({"tls": {"certificate": {"secretName": "a-generated-tls"}}}, "secretName", "reserved for generate"),
         ({"tls": {"certificate": {**ISSUER, "dnsNames": ["a b"]}}}, "dnsNames[0]", "DNS name"),
         ({"tls": {"certificate": {"issuerRef": {"name": "a", "kind": "issuer"}}}}, "kind", "Issuer or ClusterIssuer"),
         ({"tls": {"certificate": ISSUER, "clientAuth": "yes"}}, "clientAuth", "none, optional, required"),

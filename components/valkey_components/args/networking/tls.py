@@ -7,7 +7,7 @@ from typing import Annotated, Literal, get_args
 from pydantic import AfterValidator, Field
 
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
-from valkeyctl.kube.labels import generated_certificate_name
+from valkeyctl.kube.labels import GENERATED_CERTIFICATE_SUFFIX, generated_certificate_name
 
 from ...config.versions import is_at_least
 from ...names import certificate_name, object_name_problem
@@ -105,6 +105,9 @@ class Certificate(Model):
             fail(f"{' and '.join(chosen)} are mutually exclusive; remove one, or set it to null if it is a default")
         if self.dns_names and self.secret_name is not None:
             yield Problem(("dnsNames",), self.dns_names, "requires generate or issuerRef")
+        if self.secret_name is not None and self.secret_name.endswith(GENERATED_CERTIFICATE_SUFFIX):
+            reason = "this name is reserved for generate, whose removal deletes the Secret; give yours another name"
+            yield Problem(("secretName",), self.secret_name, reason)
 
 
 class ClientCa(Model):
