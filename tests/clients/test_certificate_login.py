@@ -9,7 +9,7 @@ import pytest
 from tests.clients.libraries import CHECK_TIMEOUT_S, Command, go, java, python
 from tests.dataplane.servers import NEWEST, PORT
 from tests.dataplane.tls_server import tls_server
-from valkeyctl.operations.steps.certificates.contents import Authority
+from valkeyctl.operations.steps.certificates.contents import CertificateAuthority
 from valkeyctl.operations.steps.certificates.signing import new_authority
 
 PROGRAMS = ((python, "certificate.py"), (go, "certificate/main.go"), (java, "CertificateLogin.java"))
@@ -20,12 +20,12 @@ PROGRAMS = ((python, "certificate.py"), (go, "certificate/main.go"), (java, "Cer
 def test_client_logs_in_with_either_ca_of_a_rotation(
     install: Callable[[str], Command], program: str, field: str, user: str, tmp_path: Path
 ) -> None:
-    old = Authority(new_authority("sessions"))
+    old = CertificateAuthority(new_authority("sessions"))
     new = old.successor("sessions", "")
     tls = {"certificate": {"generate": True}, "clientAuth": {"mode": "required", "certificateUser": field}}
     allowed = {"commands": {"allow": ["@all"], "deny": ["@admin"]}, "keys": {"readWrite": ["*"]}}
     users = [{"name": user, "certificate": True, "connectionSecret": {}, **allowed}]
-    rotated = Authority(new.pair, cross=new.cross)
+    rotated = CertificateAuthority(new.pair, cross=new.cross)
     with tls_server(tmp_path, NEWEST, {"networking": {"tls": tls}, "users": users}, authority=rotated) as server:
         secret = tmp_path / "secret"
         secret.mkdir()

@@ -16,7 +16,7 @@ from valkey_components.manifests.network.tls import TLS_DIR
 from valkeyctl.agent.config import render
 from valkeyctl.agent.env import CERTIFICATE_USER_VARIABLE, CLIENT_CAS_VARIABLE, Environment
 from valkeyctl.kube.labels import client_certificate_keys
-from valkeyctl.operations.steps.certificates.contents import Authority, Record, issue
+from valkeyctl.operations.steps.certificates.contents import CertificateAuthority, Record, issue
 from valkeyctl.operations.steps.certificates.signing import new_authority
 
 #: The name in the server's certificate. The certificate also has its IP address.
@@ -50,7 +50,7 @@ def tls_server(
     spec: Mapping[str, Any],
     *,
     client_cas: tuple[str, ...] = (),
-    authority: Authority | None = None,
+    authority: CertificateAuthority | None = None,
 ) -> Generator[TlsServer]:
     """Run the first member of an instance. `client_cas` has the contents of each entry of `clientAuth.ca`."""
     spec = {"architecture": "replica", "version": version, **spec}
@@ -76,7 +76,7 @@ def tls_server(
         clients=generated["clients"],
         certificate_user=generated["certificate_user"],
     )
-    data = issue(authority or Authority(new_authority("sessions")), record, {})
+    data = issue(authority or CertificateAuthority(new_authority("sessions")), record, {})
     mounts = {f"tls/{name}": data[name] for name in ("ca.crt", "tls.crt", "tls.key")}
     mounts |= {f"client-cas/{index}.crt": pem.encode() for index, pem in enumerate(client_cas)}
     for name, content in mounts.items():

@@ -34,7 +34,7 @@ _TOKENS_KEY = "used-rotations"
 
 
 @dataclass(frozen=True)
-class Authority:
+class CertificateAuthority:
     """A generated CA.
 
     Attributes:
@@ -58,10 +58,10 @@ class Authority:
         """A value that identifies the CA."""
         return sha256(self.pair.certificate).hexdigest()[:16]
 
-    def successor(self, owner: str, tokens: str) -> Authority:
+    def successor(self, owner: str, tokens: str) -> CertificateAuthority:
         """Return a new CA at the start of a rotation."""
         pair = signing.new_authority(owner)
-        return Authority(pair, self.pair.certificate, signing.cross_certificate(self.pair, pair), tokens)
+        return CertificateAuthority(pair, self.pair.certificate, signing.cross_certificate(self.pair, pair), tokens)
 
     def data(self) -> Data:
         """Return the data of its Secret."""
@@ -75,11 +75,11 @@ class Authority:
         return {key: value for key, value in data.items() if value}
 
 
-def parse_authority(data: Data) -> Authority | None:
+def parse_authority(data: Data) -> CertificateAuthority | None:
     """Return the CA in a Secret, or None if its certificate or key is missing or damaged."""
     if not _is_pair(data, CA_FILE, _CA_KEY_FILE):
         return None
-    return Authority(
+    return CertificateAuthority(
         KeyPair(data[CA_FILE], data[_CA_KEY_FILE]),
         data.get(_PREVIOUS_FILE, b""),
         data.get(_CROSS_FILE, b""),
@@ -131,7 +131,7 @@ class Outdated:
     clients: tuple[str, ...]
 
 
-def find_outdated(authority: Authority, wanted: Record, data: Data) -> Outdated:
+def find_outdated(authority: CertificateAuthority, wanted: Record, data: Data) -> Outdated:
     """Return the certificates that the Secret's `data` lacks for `wanted`.
 
     The servers' certificate is also replaced whenever the trusted CAs change. Pods load both at once, so the
@@ -157,7 +157,7 @@ def find_outdated(authority: Authority, wanted: Record, data: Data) -> Outdated:
     return Outdated(servers=not is_current, clients=clients)
 
 
-def issue(authority: Authority, wanted: Record, data: Data) -> Data:
+def issue(authority: CertificateAuthority, wanted: Record, data: Data) -> Data:
     """Return the Secret's data for `wanted`. It keeps each certificate in `data` that is not outdated."""
     outdated = find_outdated(authority, wanted, data)
     issued = parse_record(data)
@@ -178,7 +178,7 @@ def issue(authority: Authority, wanted: Record, data: Data) -> Data:
     return result
 
 
-def _client_certificate(authority: Authority, certificate_user: str, user: str) -> KeyPair:
+def _client_certificate(authority: CertificateAuthority, certificate_user: str, user: str) -> KeyPair:
     if certificate_user == "URI":
         return signing.client_certificate(authority.pair, uri=user)
     return signing.client_certificate(authority.pair, common_name=user)

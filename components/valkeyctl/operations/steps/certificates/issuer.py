@@ -29,7 +29,13 @@ from valkeyctl.operations.inputs.change import PreflightInputs
 from valkeyctl.operations.inputs.engine import Engine
 from valkeyctl.operations.inputs.instance import GeneratedInputs, TlsInputs
 from valkeyctl.operations.inputs.props import AssignmentInputs
-from valkeyctl.operations.steps.certificates.contents import Authority, Record, find_outdated, issue, parse_record
+from valkeyctl.operations.steps.certificates.contents import (
+    CertificateAuthority,
+    Record,
+    find_outdated,
+    issue,
+    parse_record,
+)
 from valkeyctl.operations.steps.certificates.loading import LOAD_TIMEOUT_S, CertificateUsers
 from valkeyctl.operations.steps.certificates.signing import new_authority
 from valkeyctl.operations.steps.certificates.store import SecretStore, ca_owner_of
@@ -142,20 +148,20 @@ class Issuer:
     def _metadata(self, labels: Mapping[str, str]) -> Object:
         return {"labels": {**self.labels, **labels}, "annotations": {OWNER_ANNOTATION: self.inputs.owner}}
 
-    def _create_authority(self) -> Authority:
+    def _create_authority(self) -> CertificateAuthority:
         """Generate the first CA, or one that replaces a lost CA whose certificates are still in use."""
         bundles = (decode_data(secret).get(CA_FILE, b"") for secret in self.store.signed_by(self._ca_owner))
         found = (match[0] for bundle in bundles for match in PEM_CERTIFICATE.finditer(bundle.decode(errors="replace")))
         previous = "".join(f"{certificate}\n" for certificate in dict.fromkeys(found)).encode()
         tokens = with_used("", self.settings.rotate_ca or "")  # A new CA needs no rotation.
-        return self._store_authority(Authority(new_authority(self._ca_owner), previous, tokens=tokens))
+        return self._store_authority(CertificateAuthority(new_authority(self._ca_owner), previous, tokens=tokens))
 
-    def _store_authority(self, authority: Authority) -> Authority:
+    def _store_authority(self, authority: CertificateAuthority) -> CertificateAuthority:
         name = generated_ca_name(self._ca_owner)
         self.store.write(name, self.store.find(name), authority.data(), self._metadata({}))
         return authority
 
-    def _complete(self, authority: Authority) -> Authority:
+    def _complete(self, authority: CertificateAuthority) -> CertificateAuthority:
         """Issue what is outdated, run the remaining steps of a rotation, and return the CA as it is afterward."""
         if authority.previous and not authority.cross:
             self._distribute_bundle(authority)
@@ -169,7 +175,7 @@ class Issuer:
         self.engine.info("rotated the CA and all its certificates")
         return authority
 
-    def _distribute_bundle(self, authority: Authority) -> None:
+    def _distribute_bundle(self, authority: CertificateAuthority) -> None:
         """Make all Pods trust a CA before it signs for them, because the lost one cannot vouch for it.
 
         No handshake shows which CAs a Pod trusts, so this waits for as long as a Pod may take.
@@ -181,7 +187,7 @@ class Issuer:
             self._users.refresh(self.store.write(name_of(secret), secret, data))
         self._wait(stale, "the Pods and applications to trust the new CA", max(LOAD_TIMEOUT_S, self.settings.overlap_s))
 
-    def _update_all(self, authority: Authority) -> list[Object]:
+    def _update_all(self, authority: CertificateAuthority) -> list[Object]:
         """Update every Secret of the CA, wait for the Pods to load them, and return them.
 
         The Secret of another instance gets the certificates that its record describes.
@@ -194,7 +200,7 @@ class Issuer:
         self._users.await_loaded(secrets)
         return secrets
 
-    def _issue_own(self, authority: Authority) -> Object:
+    def _issue_own(self, authority: CertificateAuthority) -> Object:
         name = self.tls.secret_name
         secret = self.store.find(name)
         data = issue(authority, self._wanted(secret), decode_data(secret))
@@ -240,7 +246,7 @@ def _with_new_addresses(desired: AssignmentInputs, api: Api) -> tuple[Object, Re
     return secret, replace(issued, addresses=addresses)
 
 
-def _reissue(users: CertificateUsers, authority: Authority, secret: Object, wanted: Record) -> Object:
+def _reissue(users: CertificateUsers, authority: CertificateAuthority, secret: Object, wanted: Record) -> Object:
     """Update an existing Secret if it is outdated, and return it."""
     data = issue(authority, wanted, decode_data(secret))
     if data == decode_data(secret):

@@ -13,7 +13,7 @@ from valkeyctl.kube.labels import CA_LABEL, generated_ca_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.workloads import name_of, template_of
 from valkeyctl.kube.secrets import mounted_certificates
-from valkeyctl.operations.steps.certificates.contents import Authority, Data, parse_authority
+from valkeyctl.operations.steps.certificates.contents import CertificateAuthority, Data, parse_authority
 
 CONFIG_PATH = "networking.tls.certificate.generate"
 
@@ -35,11 +35,11 @@ class SecretStore:
         """Return a Secret, or None."""
         return self.api.find(self._path(name))
 
-    def find_authority(self, owner: str) -> Authority | None:
+    def find_authority(self, owner: str) -> CertificateAuthority | None:
         """Return the CA of an instance or a set of Sentinels, or None if it is missing or damaged."""
         return parse_authority(decode_data(self.find(generated_ca_name(owner))))
 
-    def authority(self, owner: str) -> Authority:
+    def authority(self, owner: str) -> CertificateAuthority:
         """Return the CA like `find_authority`, but raise SecretMissingError instead of returning None."""
         if authority := self.find_authority(owner):
             return authority
