@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.agent.fakes import eventually, fake_local, make_environment
-from tests.unit.dataplane.test_command_counts import counters
+from tests.unit.dataplane.info_counters import counters
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent import data_loss, history
 from valkeyctl.agent.recovery import empty_restart

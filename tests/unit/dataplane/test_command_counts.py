@@ -2,19 +2,8 @@
 
 import pytest
 
+from tests.unit.dataplane.info_counters import counters
 from valkeyctl.dataplane.command_counts import has_changed_by_write
-
-
-def counters(*, changes=0, keys=0, fields=0, saves=0, polls=2, version="9.2.2", **calls):
-    """Return `INFO` fields. `keys` and `fields` have expired."""
-    return {
-        "valkey_version": version,
-        "rdb_changes_since_last_save": str(changes),
-        "rdb_saves": str(saves),
-        "expired_keys": str(keys),
-        "expired_fields": str(fields),
-        **{f"cmdstat_{name}": f"calls={count}" for name, count in {"info": polls, **calls}.items()},
-    }
 
 
 @pytest.mark.parametrize(
