@@ -40,7 +40,7 @@ from valkeyctl.operations.inputs.props import AssignmentInputs, ExtraCopyMode
 from valkeyctl.providers.resources.base import ResourceArgs, args_of, as_field
 
 from .args.cluster import ClusterArgs
-from .args.instance import config_warnings, name_problems
+from .args.instance_rules import config_warnings, name_problems
 from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
 from .args.source_instance import unresolved_source_problems

@@ -28,7 +28,7 @@ from .args.defaults import (
     to_args,
     with_defaults,
 )
-from .args.instance import name_problems
+from .args.instance_rules import name_problems
 from .args.replication import referenced_sentinel_owner, resolve_references, sentinel_problems
 from .args.source_instance import source_instance_problems
 from .args.validation import (

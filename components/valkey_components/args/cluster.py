@@ -6,7 +6,6 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, PlainValidator
 
-from valkey_components.args.instance import DEFAULT_REPLICAS, ONE_REPLICA_RISK
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, MIN_SHARDS, Member
@@ -15,7 +14,8 @@ from valkeyctl.dataplane.model import Migration as MigrationDefaults
 from ..config.versions import is_at_least, version_of
 from .access import cluster_problems, port_problems
 from .deferred import Plain
-from .instance import InstanceRollout, InstanceSettings, Location, common_problems, ordinal_problems
+from .instance import DEFAULT_REPLICAS, ONE_REPLICA_RISK, InstanceRollout, InstanceSettings, Location
+from .instance_rules import common_problems, ordinal_problems
 from .validation import Model, Ordinal, Problem, between, fail, map_or
 
 _MIGRATION_DEFAULTS = MigrationDefaults()

@@ -6,21 +6,14 @@ from typing import Annotated, Any
 
 from pydantic import Field, PlainValidator
 
-from valkey_components.args.instance import DEFAULT_REPLICAS, ONE_REPLICA_RISK
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 
 from ..names import sentinel_name_problem
 from .access import group_problems, port_problems
 from .deferred import Plain, UnresolvedError
-from .instance import (
-    InstanceRollout,
-    InstanceSettings,
-    Location,
-    common_problems,
-    ordinal_problems,
-    too_few_replicas_reason,
-)
+from .instance import DEFAULT_REPLICAS, ONE_REPLICA_RISK, InstanceRollout, InstanceSettings, Location
+from .instance_rules import common_problems, ordinal_problems, too_few_replicas_reason
 from .networking.tls import shared_ca_problems
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems

@@ -9,7 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, get_args
 
-from valkey_components.args.instance import NODE_TIMEOUT_MS, Image
+from valkey_components.args.instance import Image
+from valkey_components.args.instance_rules import NODE_TIMEOUT_MS
 from valkey_components.args.jobs.backup import BUCKET
 from valkey_components.args.jobs.bootstrap import BACKUP_NAME, SHA256
 from valkey_components.args.networking import MAX_CLUSTER_DOMAIN

@@ -20,8 +20,8 @@ from valkey_components import ClusterArgs, FailoverArgs, ReplicaArgs
 from valkey_components.args.access import Hostnames
 from valkey_components.args.defaults import INSTANCE_MODELS
 from valkey_components.args.deferred import PLAIN, nested_model
-from valkey_components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE
 from valkey_components.args.instance import InstanceSettings, Location, Persistence
+from valkey_components.args.instance_rules import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE
 from valkey_components.args.pod import PodSettings
 from valkey_components.args.replication import AutomaticFailover
 from valkey_components.args.resources import Resources

@@ -7,7 +7,7 @@ from pydantic import ValidationError
 
 from tests.support.specs import IN_MEMORY
 from valkey_components import ClusterArgs, FailoverArgs
-from valkey_components.args.instance import name_problems
+from valkey_components.args.instance_rules import name_problems
 from valkey_components.args.users import user_specs, user_warnings
 from valkey_components.args.validation import format_errors
 from valkey_components.manifests.rbac import user_rules

@@ -8,7 +8,7 @@ from pydantic import ValidationError
 from tests.support.specs import IN_MEMORY
 from tests.unit.components.recording import declare
 from valkey_components import ClusterArgs, ReplicaArgs
-from valkey_components.args.instance import config_warnings
+from valkey_components.args.instance_rules import config_warnings
 from valkey_components.config.render import config_data, settings_input
 from valkeyctl.agent.files import BASE, LIVE
 from valkeyctl.dataplane.directives.reserved import fixed_values
