@@ -62,8 +62,8 @@ end_child() {
   echo "$child" >"$run/memory-ended" && kill -s "$signal" "$child"
 }
 
-# The thread of a forkless sync is the one that has kept the main thread's name. Valkey only logs SIGUSR2, but it
-# makes a blocked write return.
+# The thread of a forkless sync has no name of its own, so every thread with the main thread's name gets the signal.
+# Valkey only logs SIGUSR2, but it makes a blocked write return.
 interrupt_sync() {
   read -r main_name <"/proc/$server/comm"
   for task in "/proc/$server/task/"*; do

@@ -11,6 +11,7 @@ import pytest
 
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.memory import fragmentation, sockets
+from valkeyctl.agent.memory import guard as guard_module
 from valkeyctl.agent.memory.backoff import FORGET_USER_S, Backoff, plan_backoff
 from valkeyctl.agent.memory.guard import MemoryGuard
 from valkeyctl.agent.memory.reading import Reading, Replica, Usage, Volume
@@ -136,6 +137,23 @@ def test_stalled_sync_is_cancelled_once() -> None:
     state = observe(State(is_cancelled=True), first, later)
     assert decide(later, state) == Run()
     assert decide(next_sync, observe(state, later, next_sync)) == Cancel()
+
+
+@pytest.mark.parametrize("is_peer_silent", [True, False])
+def test_slow_command_interrupts_a_sync_only_if_a_peer_is_silent(
+    monkeypatch: pytest.MonkeyPatch, *, is_peer_silent: bool
+) -> None:
+    interrupt = Mock()
+    monkeypatch.setattr(guard_module, "interrupt_sync", interrupt)
+    monkeypatch.setattr(guard_module, "has_silent_peer", lambda: is_peer_silent)
+    monkeypatch.setattr(guard_module, "SILENCE_S", 0)
+    monkeypatch.setattr(guard_module, "read_usage", lambda _run: Usage(LIMIT, 100 * MIB))
+    monkeypatch.setattr(Reading, "query", Mock(side_effect=TimeoutError))
+    guard = MemoryGuard(MagicMock())
+    guard._events = Mock()
+    guard._last = forkless(100, 0)
+    guard.run(Mock(keep_running=Mock(side_effect=[True, False])))
+    assert interrupt.called is is_peer_silent
 
 
 def test_slow_fork_gets_no_wait_once_its_speed_is_known() -> None:

@@ -91,6 +91,10 @@ class Replica:
         return is_good(Copy(has_data=not self.is_syncing, lag_bytes=self.buffered, silent_s=self.idle_s))
 
 
+def _is_forkless_saving(info: Mapping[str, str]) -> bool:
+    return info.get(FORKLESS_FIELD) == "forkless"
+
+
 def _parse_replicas(reply: Reply) -> tuple[Replica, ...]:
     return tuple(
         Replica(
@@ -161,7 +165,7 @@ class Reading:
         fields = info_fields(info)
         config = config_get(link, (SYNC_DELAY, *LOAN_DIRECTIVES))
         is_stalled = False
-        if fields.get(FORKLESS_FIELD) == "forkless":
+        if _is_forkless_saving(fields):
             fields |= info_fields(link.execute(("INFO", "clients", "debug"))[0])
             # A large key also takes long, but its receiver keeps reading.
             is_stalled = int(fields["forkless_current_item_ms"]) >= STALL_MS and has_silent_peer()
@@ -199,7 +203,7 @@ class Reading:
     @property
     def is_forkless_saving(self) -> bool:
         """Return whether a thread of the server writes an RDB, to a file or to replicas."""
-        return self.info.get(FORKLESS_FIELD) == "forkless"
+        return _is_forkless_saving(self.info)
 
     @property
     def is_near_limit(self) -> bool:
