@@ -5,7 +5,7 @@ Source: `resolveBgsaveType`, `startBgsaveForReplication` and the callers of `ser
 
 from collections.abc import Mapping
 
-from valkeyctl.dataplane.memory_budget import MemoryBudget
+from valkeyctl.dataplane.memory_budget import FORKLESS_PERCENT, FORKLESS_SYNC_PERCENT, MemoryBudget
 from valkeyctl.dataplane.settings import FORKLESS_INFRASTRUCTURE, FORKLESS_POLICY, PREFER_FORKLESS
 
 from ..args.cluster import ClusterSettings
@@ -27,9 +27,14 @@ def forkless_defaults(image: str, config: Mapping[str, str]) -> dict[str, str]:
 
 def default_budget(args: Settings, settings: Mapping[str, str], limit: int) -> MemoryBudget:
     """Return the division of `limit` bytes for the work that still forks with these effective `settings`."""
+    return MemoryBudget.raised(limit, raised_percent(args, settings))
+
+
+def raised_percent(args: Settings, settings: Mapping[str, str]) -> int:
+    """Return the share for data that `default_budget` has with a limit that is large enough, or 0 for the usual one."""
     if never_forks(args, settings):
-        return MemoryBudget.forkless(limit)
-    return MemoryBudget.forkless_sync(limit) if _syncs_without_fork(args, settings) else MemoryBudget(limit)
+        return FORKLESS_PERCENT
+    return FORKLESS_SYNC_PERCENT if _syncs_without_fork(args, settings) else 0
 
 
 def never_forks(args: Settings, settings: Mapping[str, str]) -> bool:

@@ -35,7 +35,7 @@ from ..args.replication import ReplicationSettings
 from ..args.search import COORDINATOR_SETTING, module_arguments
 from ..args.validation import size_bytes
 from ..manifests.network import tls
-from .forkless import default_budget, forkless_defaults, never_forks
+from .forkless import default_budget, forkless_defaults, never_forks, raised_percent
 from .validate import is_applied
 from .versions import catalog_of, image_of, is_at_least, is_supported_release, older_minor_versions
 
@@ -262,7 +262,7 @@ def headroom_warning(args: Settings) -> str:
     maxmemory = memory_bytes(settings.get(MAXMEMORY, "0"))
     if not limit or not maxmemory or maxmemory <= default_budget(args, settings, limit).maxmemory:
         return ""
-    needed = limit_for(maxmemory, is_forkless=never_forks(args, settings))
+    needed = limit_for(maxmemory, raised_percent=raised_percent(args, settings))
     return (
         f"config.maxmemory is {maxmemory / limit:.0%} of the memory limit, which suits a server that mostly reads. "
         "On a full server with many writes, a full sync or an AOF rewrite can pause them, or never finish. "

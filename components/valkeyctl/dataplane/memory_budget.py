@@ -44,9 +44,9 @@ LARGE_PERCENT = 60
 CROWDED_PERCENT = 70
 """The same for `MemoryBudget.crowded`."""
 FORKLESS_PERCENT = 80
-"""The same for `MemoryBudget.forkless`. Below 1 GiB, the server's fixed overhead would leave too little."""
+"""The same if no routine work forks. Below 1 GiB, the server's fixed overhead would leave too little."""
 FORKLESS_SYNC_PERCENT = 60
-"""The same for `MemoryBudget.forkless_sync`. At 70%, an AOF rewrite under 12,000 writes a second reaches the guard."""
+"""The same if only full syncs do not fork. At 70%, an AOF rewrite under 12,000 writes a second reaches the guard."""
 # Valkey's own defaults. The budget never raises them.
 _VALKEY_QUERY_BUFFER = 1024 * MIB
 _VALKEY_BULK_LENGTH = 512 * MIB
@@ -79,24 +79,19 @@ class MemoryBudget:
         return cls(limit, limit * CROWDED_PERCENT // 100 + _extra_backlog(limit))
 
     @classmethod
-    def forkless(cls, limit: int) -> MemoryBudget:
-        """Return the default budget of a server for which no routine work forks."""
-        return cls(limit, _raised_maxmemory(limit, FORKLESS_PERCENT))
-
-    @classmethod
-    def forkless_sync(cls, limit: int) -> MemoryBudget:
-        """Return the default budget of a server whose full syncs do not fork, although other work does."""
-        return cls(limit, _raised_maxmemory(limit, FORKLESS_SYNC_PERCENT))
+    def raised(cls, limit: int, percent: int) -> MemoryBudget:
+        """Return the default budget with `FORKLESS_PERCENT` or `FORKLESS_SYNC_PERCENT`, or the usual one for 0."""
+        return cls(limit, _raised_maxmemory(limit, percent) if percent else None)
 
     @property
     def raised_percent(self) -> int:
-        """Return the share of `forkless` or `forkless_sync` if `maxmemory` is that raised default, and otherwise 0."""
+        """Return the `percent` of `raised` if `maxmemory` is such a default, and otherwise 0."""
         shares = (FORKLESS_PERCENT, FORKLESS_SYNC_PERCENT)
         return next((percent for percent in shares if self.maxmemory == _raised_maxmemory(self.limit, percent)), 0)
 
     @property
     def has_forkless_share(self) -> bool:
-        """Return whether `maxmemory` is the raised default of `forkless`."""
+        """Return whether `maxmemory` is the default of a server for which no routine work forks."""
         return self.raised_percent == FORKLESS_PERCENT
 
     @property
@@ -196,16 +191,17 @@ def _extra_backlog(limit: int) -> int:
     return max(0, limit // 64 - _MIN_BACKLOG)
 
 
-def limit_for(maxmemory: int, *, is_forkless: bool = False) -> int:
+def limit_for(maxmemory: int, *, raised_percent: int = 0) -> int:
     """Return a limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this.
 
-    The growth of the backlog does not count, because it holds no data.
+    `raised_percent` is that of the server's default budget. The growth of the backlog does not count, because it holds
+    no data.
     """
     limits = range(_LIMIT_STEP, maxmemory * 100 // SMALL_PERCENT + 2 * _LIMIT_STEP, _LIMIT_STEP)
     limit = limits[bisect_left(limits, maxmemory, key=_default_share)]
-    if not is_forkless:
+    if not raised_percent:
         return limit
-    steps = math.ceil(maxmemory * 100 / FORKLESS_PERCENT / _LIMIT_STEP)
+    steps = math.ceil(maxmemory * 100 / raised_percent / _LIMIT_STEP)
     return min(limit, max(steps * _LIMIT_STEP, _SMALL_LIMIT))
 
 
@@ -282,7 +278,7 @@ def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_
 
     A LimitRange, an admission webhook or an in-place resize can cause that. Each of `DIRECTIVES` is then at most its
     value in the `crowded` budget of `actual_limit`, which evicts the fewest keys, because nothing previews the change.
-    A server that has the `forkless` share keeps that share. A higher limit changes nothing, because the other members
+    A server that has the forkless share keeps that share. A higher limit changes nothing, because the other members
     may not have it.
 
     Args:
@@ -297,7 +293,7 @@ def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_
     budget = MemoryBudget.crowded(limit)
     is_forkless = MemoryBudget(spec_limit or 0, int(settings.get(MAXMEMORY, 0))).has_forkless_share
     if is_forkless and limit >= _SMALL_LIMIT:
-        budget = MemoryBudget.forkless(limit)
+        budget = MemoryBudget.raised(limit, FORKLESS_PERCENT)
     fitted = budget.directives()
     for name in fitted.keys() & settings.keys():
         lower = _lower_buffer_limits if name == OUTPUT_BUFFER_LIMIT else _lower

@@ -96,31 +96,35 @@ def test_only_a_cache_evicts_without_consent(
     assert fact in eviction if fact else not eviction
 
 
-FORKLESS = MemorySpec(1024 * MIB, MemoryBudget.forkless(1024 * MIB).maxmemory, "allkeys-lru")
+FORKLESS = MemorySpec(1024 * MIB, MemoryBudget.raised(1024 * MIB, 80).maxmemory, "allkeys-lru")
 FORKING = replace(FORKLESS, maxmemory=MemoryBudget(1024 * MIB).maxmemory)
 
 
+def with_aof(limit_mib: int) -> MemorySpec:
+    return MemorySpec(limit_mib * MIB, MemoryBudget.raised(limit_mib * MIB, 60).maxmemory, "allkeys-lru")
+
+
 @pytest.mark.parametrize(
-    ("new", "used", "needs_consent"),
+    ("new", "used", "suggested"),
     [
-        (FORKING, 800 * MB, True),
-        (replace(FORKING, maxmemory=MemoryBudget.forkless_sync(1024 * MIB).maxmemory), 800 * MB, True),
-        (FORKING, None, True),
-        (FORKING, 400 * MB, False),
-        (replace(FORKING, maxmemory=500 * MB), 800 * MB, False),
-        (MemorySpec(1600 * MIB, MemoryBudget(1600 * MIB).maxmemory, "allkeys-lru"), 800 * MB, False),
+        pytest.param(FORKING, 800 * MB, "1600Mi", id="module"),
+        pytest.param(with_aof(1024), 800 * MB, "1408Mi", id="AOF"),
+        pytest.param(FORKING, None, "1600Mi", id="unknown"),
+        pytest.param(FORKING, 400 * MB, "", id="fits"),
+        pytest.param(replace(FORKING, maxmemory=500 * MB), 800 * MB, "", id="explicit maxmemory"),
+        pytest.param(
+            MemorySpec(1600 * MIB, MemoryBudget(1600 * MIB).maxmemory, "allkeys-lru"), 800 * MB, "", id="more"
+        ),
+        pytest.param(with_aof(1408), 800 * MB, "", id="more with an AOF"),
     ],
-    ids=["module", "AOF", "unknown", "fits", "explicit maxmemory", "the suggested limit"],
 )
-def test_even_a_cache_needs_consent_to_evict_for_forks(
-    new: MemorySpec, used: int | None, *, needs_consent: bool
-) -> None:
+def test_even_a_cache_needs_consent_to_evict_for_forks(new: MemorySpec, used: int | None, suggested: str) -> None:
     measured = Measurement(problem="no server of s0 responds")
     if used is not None:
         server = replace(SERVER, limit=FORKLESS.maxmemory, policy="allkeys-lru", used=used)
         measured = Measurement(1, {MEMBER: server})
     eviction = describe_eviction_for_forks(FORKLESS, new, measured)
-    assert "a limit of 1600Mi" in eviction if needs_consent else not eviction
+    assert f"a limit of {suggested}" in eviction if suggested else not eviction
 
 
 def test_store_that_holds_more_than_the_forking_share_is_refused() -> None:

@@ -9,7 +9,7 @@ from valkeyctl.backup.dataset import MORE_MEMORY, OVERDRAFT_RATIO
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.connection.client import Command
 from valkeyctl.dataplane.info import FORKLESS_FIELD, listed_replicas
-from valkeyctl.dataplane.memory_budget import MIB, limit_for
+from valkeyctl.dataplane.memory_budget import FORKLESS_PERCENT, FORKLESS_SYNC_PERCENT, MIB, limit_for
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 MAX_WINDOW_BYTES = 32 * MIB
@@ -100,8 +100,8 @@ class Pipeline:
         maxmemory = int(self._info["maxmemory"])
         peak = resident + (_COPIES + int(self._info["aof_enabled"])) * size
         # The Job cannot read the limit, so it assumes the lowest one whose default is this `maxmemory`.
-        may_be_forkless = FORKLESS_FIELD in self._info and self._info["aof_enabled"] == "0"
-        limit = limit_for(maxmemory, is_forkless=may_be_forkless)
+        percent = FORKLESS_PERCENT if self._info["aof_enabled"] == "0" else FORKLESS_SYNC_PERCENT
+        limit = limit_for(maxmemory, raised_percent=percent if FORKLESS_FIELD in self._info else 0)
         if maxmemory and size > 2 * large_key_bytes(self._info) and peak > limit:
             raise PermanentError(
                 f"a key of {format_bytes(size)} is too large to copy to {self.connection.name}",

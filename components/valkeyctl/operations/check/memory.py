@@ -40,7 +40,7 @@ _NO_CACHE = _Refusal(
     "the instance has not been a cache (`allkeys-*`)", "Keep the previous memory and `maxmemory-policy`"
 )
 _FOR_FORKS = _Refusal(
-    "this change lowers the default `maxmemory` to leave room for forks",
+    "an AOF, a module or another new setting makes the servers fork, which lowers the default `maxmemory`",
     "Revert the change, or raise `resources.limits.memory` with it",
 )
 
@@ -159,7 +159,8 @@ def describe_eviction_for_forks(old: MemorySpec, new: MemorySpec, measured: Meas
     loses_share = new.budget.is_default and new.budget.raised_percent < old.budget.raised_percent
     if not loses_share or not is_lower(new.maxmemory, old.maxmemory) or new.policy == DEFAULT_POLICY:
         return ""
-    enough = f"a limit of {format_limit(limit_for(old.maxmemory or 0))} keeps the current `maxmemory`"
+    limit = limit_for(old.maxmemory or 0, raised_percent=new.budget.raised_percent)
+    enough = f"a limit of {format_limit(limit)} keeps the current `maxmemory`"
     if overfull := _overfull(new, measured.servers):
         return f"{capacity_warning(overfull)}; {enough}"
     return f"{measured.problem}; {enough}" if measured.problem else ""
@@ -245,7 +246,7 @@ def evaluate(
 
 
 def _remedy(spec: MemorySpec, needed: float) -> str:
-    limit = limit_for(math.ceil(needed), is_forkless=spec.budget.has_forkless_share)
+    limit = limit_for(math.ceil(needed), raised_percent=spec.budget.raised_percent)
     changes: list[str] = []
     if is_lower(spec.limit, limit):
         changes.append(f"`resources.limits.memory` to at least {format_limit(limit)}")

@@ -120,12 +120,12 @@ def test_agents_of_earlier_releases_keep_their_maxmemory_too() -> None:
 
 def test_lower_limit_from_outside_keeps_the_share() -> None:
     settings = settings_input(group("2Gi"))["live"]
-    for limit, budget in ((GIB, MemoryBudget.forkless), (GIB // 2, MemoryBudget.crowded)):
-        assert fit_to_limit(settings, spec_limit=2 * GIB, actual_limit=limit)["maxmemory"] == str(
-            budget(limit).maxmemory
+    for budget in (MemoryBudget.raised(GIB, 80), MemoryBudget.crowded(GIB // 2)):
+        assert fit_to_limit(settings, spec_limit=2 * GIB, actual_limit=budget.limit)["maxmemory"] == str(
+            budget.maxmemory
         )
 
 
 @pytest.mark.parametrize(("data_mib", "limit_mib"), [(100, 256), (600, 1024), (1600, 2048)])
 def test_suggested_limit_is_the_lowest_that_holds_the_data(data_mib: int, limit_mib: int) -> None:
-    assert limit_for(data_mib * MIB, is_forkless=True) == limit_mib * MIB
+    assert limit_for(data_mib * MIB, raised_percent=80) == limit_mib * MIB
