@@ -83,7 +83,18 @@ def test_progress_and_warnings_are_shown_once_and_the_job_is_deleted(caller: Cal
 
 def test_result_that_does_not_fit_the_termination_message_is_read_from_the_log(caller: Caller, jobs: FakeJobs) -> None:
     jobs.play(jobs.add_pod, lambda: jobs.log("result", result={"backups": ["x"] * 2000}), lambda: jobs.exit(0))
-    assert len(caller.run()["backups"]) == 2000
+    assert len(caller.run(keep=True)["backups"]) == 2000
+
+
+def test_result_ends_the_wait_before_the_kubelet_reports_the_exit(caller: Caller, jobs: FakeJobs) -> None:
+    jobs.play(jobs.add_pod, lambda: jobs.log("result", result={"name": "b1"}))
+    assert (caller.run(), jobs.existing) == ({"name": "b1"}, [])
+
+
+def test_job_that_is_kept_must_exit_or_it_could_run_again(caller: Caller, jobs: FakeJobs) -> None:
+    jobs.play(jobs.add_pod, lambda: jobs.log("result", result={"name": "b1"}))
+    with pytest.raises(JobStalledError):
+        caller.run(keep=True)
 
 
 def test_unreadable_log_does_not_hide_the_result(caller: Caller, jobs: FakeJobs, fake: FakeApi) -> None:

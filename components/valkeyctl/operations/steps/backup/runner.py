@@ -76,7 +76,7 @@ def run_job(
     """
     run = _Run(api, job, action, spec_key, stall_timeout_s, operation)
     try:
-        result = run.follow(run.start())
+        result = run.follow(run.start(), awaits_exit=keep)
     except JobStartError, JobStalledError:
         run.delete()
         raise
@@ -204,17 +204,22 @@ class _Run:
                     return self.api.create(job_path(self._namespace), self.manifest)
         raise self._stalled()
 
-    def follow(self, started: Object) -> Mapping[str, Any]:
-        """Report the Job's progress until it ends or is ready for a client, and return that record's result."""
+    def follow(self, started: Object, *, awaits_exit: bool = True) -> Mapping[str, Any]:
+        """Report the Job's progress until it ends or is ready for a client, and return that record's result.
+
+        Without `awaits_exit`, a result in the log ends the wait. The kubelet reports the exit seconds later, and may
+        never do so, so the caller must delete the Job. Otherwise its controller could run it again.
+        """
         self._advance(f"starting Job {self._name}")
         for job, pod in follow_job(self.api, started, Poll(f"Job {self._name}", self._deadline, POLL_S)):
             self.operation.check_interrupted()
             if job is None:
                 raise JobFailedError(f"{self.action} failed", cause=f"Job {self._name} was deleted while it ran")
-            if pod is not None:
-                self._read_log(job, pod)
+            last = self._read_log(job, pod) if pod is not None else None
             if self.ready is not None:
                 return self.ready.details
+            if last is not None and last.type is RecordType.RESULT and not awaits_exit:
+                return last.result
             # The Pod succeeds a moment before the Job does.
             if pod is not None and phase_of(pod) == "Succeeded":
                 return self._result(job, pod)
@@ -231,10 +236,11 @@ class _Run:
         with suppress(KubeError):
             delete_job(self.api, self._namespace, self._name)
 
-    def _read_log(self, job: Object, pod: Object) -> None:
+    def _read_log(self, job: Object, pod: Object) -> Record | None:
+        """Pass on the Pod's new records, and return its latest one."""
         name = pod["metadata"]["name"]
         if not container_state(job, pod).keys() & {"running", "terminated"}:
-            return
+            return None
         if name not in self._logs:
             self._logs[name] = _RecordLog(self.api, self._namespace, name, main_container(job)["name"])
         records = self._logs[name].read_new()
@@ -254,6 +260,7 @@ class _Run:
                 self._advance(latest)
         self._is_reattaching = False
         self._advance(latest)
+        return self._logs[name].last
 
     def _result(self, job: Object, pod: Object) -> Mapping[str, Any]:
         log = self._logs.get(pod["metadata"]["name"])
