@@ -9,7 +9,6 @@ from contextlib import suppress
 
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, password_hashes
-from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.api.client import Api
@@ -29,6 +28,7 @@ from valkeyctl.kube.labels import (
     system_secret_name,
 )
 from valkeyctl.kube.pods.workloads import template_of
+lazy from valkeyctl.dataplane.connection.client import Credentials
 
 LENGTH = 32
 #: Letters and digits give 190 bits at this length, and need no escaping in a shell, a URL or a config file.

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.directives.overriding import OverrideTarget, validate_s
 from valkeyctl.dataplane.errors import ChangeRefusedError, TooManyClientsError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MAXMEMORY, MemoryBudget
-from valkeyctl.dataplane.model import Member, join_names, pluralize
+from valkeyctl.dataplane.model import Endpoint, Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.settings import changed_settings, read_directives, same_value
 from valkeyctl.dataplane.wait import Poll
@@ -78,7 +78,8 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
         )
         confirm("\n".join(lines), yes=request.yes)
         # Like an update, continue without the test: the servers may be at the `maxclients` that this raises.
-        if not dry_run_setting(pool, found.discovery(), name, value):
+        endpoints = found.discovery()
+        if not dry_run_setting(pool, endpoints, name, value):
             typer.echo("warning: skipped the dry run, because no server responds.", err=True)
         setting = new_override(
             found.api, OverrideKind.SETTING, subject=name, value=value, reason=request.reason, duration=request.duration
@@ -88,7 +89,7 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
         if _read_spec(found) != target.spec:
             raise ChangeRefusedError("the spec has changed meanwhile; nothing was changed", remedy="Run it again.")
         record_start(found, replace(setting, spec_value=spec_value))
-        applied = _await_members(found, pool, setting)
+        applied = _await_members(found, pool, endpoints, setting)
 
     if absent := [str(member) for member in found.desired.members if member not in applied]:
         typer.echo(f"warning: no reply from {join_names(absent)}. A member gets the setting when it returns.", err=True)
@@ -149,9 +150,10 @@ def _warnings(name: str, value: str, usual: str, memory_limit: int | None) -> li
     return lines
 
 
-def _await_members(found: FoundInstance, pool: ConnectionPool, setting: Override) -> Mapping[Member, object]:
+def _await_members(
+    found: FoundInstance, pool: ConnectionPool, endpoints: Mapping[Member, Endpoint], setting: Override
+) -> Mapping[Member, object]:
     """Wait until each member that responds has the setting, and return those. Raises ValkeyctlError."""
-    endpoints = found.discovery()
     query = partial(config_of, list({setting.subject, *LOAN_DIRECTIVES}))
     wanted = {setting.subject: setting.value}
     lacking: list[Member] = []

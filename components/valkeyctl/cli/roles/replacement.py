@@ -7,7 +7,7 @@ import typer
 from valkeyctl.cli.roles.session import Session
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError, UnreachableError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.wait import POLL_S, SLOW_POLL_S, Poll
+from valkeyctl.dataplane.wait import FAST_POLL_S, SLOW_POLL_S, Poll
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import with_added
 from valkeyctl.kube.api.quantity import quantity
@@ -26,6 +26,8 @@ lazy from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 
 SETTLE_TIMEOUT_S = 3.0
 """Seconds for which a refusal is checked again under the Lease, because a replica can lag for a moment."""
+_BACKOFF = 1.01
+"""The growth of the interval between two checks of the new Pod. A small one takes seconds, a large one minutes."""
 
 
 def replace_member(session: Session, name: str, *, reason: str, timeout_s: int, yes: bool) -> None:
@@ -138,7 +140,9 @@ def _await_successor(session: Session, old: PodState, claim: Claim | None, timeo
     """Return the new Pod once it is a good copy. The Lease is free meanwhile, because the agents attach that Pod."""
     member = old.member
     pod = old
-    for _ in Poll("the new Pod", timeout_s, POLL_S):
+    poll = Poll("the new Pod", timeout_s, FAST_POLL_S)
+    for _ in poll:
+        poll.interval_s = min(poll.interval_s * _BACKOFF, SLOW_POLL_S)
         with suppress(KubeError, UnreachableError):
             session.refresh()
             pod = session.pods()[member]

@@ -14,7 +14,6 @@ import typer
 
 from valkeyctl.cli.confirmation import confirm
 from valkeyctl.cli.lookup import FoundInstance
-from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
@@ -22,7 +21,6 @@ from valkeyctl.dataplane.errors import ChangeRefusedError, UnreachableError
 from valkeyctl.dataplane.model import ClusterSpec, Member, join_names, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.dataplane.replication.observe import query_members
 from valkeyctl.dataplane.view import ClusterView, Unreachable, UnreachableReason
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.snapshot import Snapshot, prefetching
@@ -35,6 +33,8 @@ from valkeyctl.kube.records.history import EntryKind, HistoryEntry, append_histo
 from valkeyctl.operations.plan.rollout_model import ObservedCluster, ObservedGroup, ObservedInstance, Pods, rollout_pods
 from valkeyctl.operations.plan.switchover import TargetPlanner
 lazy from valkeyctl.cli.roles.group import observe_group
+lazy from valkeyctl.dataplane.cluster.observe import observe_over
+lazy from valkeyctl.dataplane.replication.observe import query_members
 
 
 class _Output(Operation):
@@ -70,6 +70,7 @@ class Session:
     author: str
     output: Operation
     background: ThreadPoolExecutor
+    _pods: Pods | None = None
 
     @property
     def name(self) -> str:
@@ -84,10 +85,13 @@ class Session:
     def refresh(self) -> None:
         """Read the Kubernetes objects again."""
         self.snapshot = _read_objects(self.found)
+        self._pods = None
 
     def pods(self) -> Pods:
         """Return the Pods of the desired members, as of the last `refresh`."""
-        return rollout_pods(read_pod_states(self.snapshot.discovery, self.found.desired.members))
+        if self._pods is None:
+            self._pods = rollout_pods(read_pod_states(self.snapshot.discovery, self.found.desired.members))
+        return self._pods
 
     def member_of(self, name: str) -> Member:
         """Return the member with this Pod name, or a name such as `s0-1`. Raises ChangeRefusedError if none has it."""

@@ -4,11 +4,6 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, S
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.replicas import can_switch_over, copy_of, owner_of
-from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
-from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
-from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.copies import Copy, Flaw, flaw_of
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import BlockedError
@@ -17,13 +12,18 @@ from valkeyctl.dataplane.placement.avoidance import is_avoided
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan
 from valkeyctl.dataplane.reconcile.steps import BaseStep
-from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
-from valkeyctl.dataplane.replication.plan import plan as plan_group
-from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import ClusterView, NodeView, ObservedServer
 from valkeyctl.dataplane.wait import POLL_S, SLOW_POLL_S
 from valkeyctl.kube.pods.state import PodState, VolumeChange
+lazy from valkeyctl.dataplane.cluster.plan import plan
+lazy from valkeyctl.dataplane.cluster.replicas import can_switch_over, copy_of, owner_of
+lazy from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
+lazy from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
+lazy from valkeyctl.dataplane.cluster.state import ClusterState
+lazy from valkeyctl.dataplane.replication.election import decide_primary
+lazy from valkeyctl.dataplane.replication.plan import plan as plan_group
+lazy from valkeyctl.dataplane.replication.state import ReplicationState
 
 MIN_REDUNDANT_BATCH = 3
 """The fewest shards that a rollout updates at a time by default, if each keeps a replica throughout."""

@@ -10,10 +10,10 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import JOB_CONTAINER, RCLONE_CONTAINER, SCRATCH_CONTAINER
-from valkeyctl.kube.pods.diagnosis import IMAGE_REASONS, Rejection, rejection_of
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, pod_state_of
 from valkeyctl.operations.steps.pods.jobs import JobState, container_state, job_condition, phase_of
-from valkeyctl.operations.steps.pods.watch import stuck_timeout_s
+lazy from valkeyctl.kube.pods.diagnosis import IMAGE_REASONS, Rejection, rejection_of
+lazy from valkeyctl.operations.steps.pods.watch import stuck_timeout_s
 
 #: Seconds for which a Pod may lack a node or a volume. An autoscaler needs minutes to add a node.
 CAPACITY_TIMEOUT_S = 300.0

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
+from itertools import batched
 
 from valkeyctl.dataplane.auth.acl import render_users
 from valkeyctl.dataplane.auth.users import UserSpec
@@ -21,13 +22,13 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
 from valkeyctl.kube.pods.variables import escape_dollars
-from valkeyctl.operations.inputs.change import Change, PreflightInputs
-from valkeyctl.operations.inputs.engine import Engine
-from valkeyctl.operations.inputs.instance import StartInputs
-from valkeyctl.operations.inputs.session import dialer_of
 from valkeyctl.operations.observe.servers import read_servers
-from valkeyctl.operations.steps.auth.user_check import RulesRejectedError, rules_rejected, try_rules
-from valkeyctl.operations.steps.config.dry_run_job import (
+lazy from valkeyctl.operations.inputs.change import Change, PreflightInputs
+lazy from valkeyctl.operations.inputs.engine import Engine
+lazy from valkeyctl.operations.inputs.instance import StartInputs
+lazy from valkeyctl.operations.inputs.session import dialer_of
+lazy from valkeyctl.operations.steps.auth.user_check import RulesRejectedError, rules_rejected, try_rules
+lazy from valkeyctl.operations.steps.config.dry_run_job import (
     DRY_RUN_TIMEOUT_S,
     UNSUPPORTED_IMAGE_EXIT_CODE,
     DryRunResult,
@@ -36,7 +37,7 @@ from valkeyctl.operations.steps.config.dry_run_job import (
 
 DRY_RUN_REPLY_TIMEOUT_S = 2.0
 MAX_TEST_CANDIDATES = 4
-"""Maximum number of members to query in search of a test server. Unreachable members are skipped."""
+"""The number of members to query in search of a test server. Unreachable members are skipped."""
 _UNSAFE_TO_TEST = ("maxmemory", "appendonly", "save", "cluster-node-timeout", "min-replicas-to-write")
 """Directives with effects that outlast an immediate revert: evictions, a new file, a failed peer, rejected writes."""
 
@@ -80,8 +81,10 @@ def dry_run_setting(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint], 
 
     Returns whether a server completed the test. Raises ConfigRejectedError.
     """
-    servers = read_servers(pool, endpoints)
-    if not servers:
+    batches = batched(sorted(endpoints), MAX_TEST_CANDIDATES, strict=False)
+    responding = (read_servers(pool, {member: endpoints[member] for member in batch}) for batch in batches)
+    servers = next(filter(None, responding), None)
+    if servers is None:
         return False
     member = min(servers, key=lambda candidate: servers[candidate].is_primary)
     outcome = pool.each({member: endpoints[member]}, partial(_try_settings, settings={name: value}))[member]

@@ -20,7 +20,7 @@ from valkeyctl.kube.labels import (
     OWNER_ANNOTATION,
     instance_labels,
 )
-from valkeyctl.operations.inputs.change import PreflightInputs
+lazy from valkeyctl.operations.inputs.change import PreflightInputs
 
 #: On a Job: a hash of the manifest from which it was created. The API server adds defaults, so specs do not compare.
 DIGEST_ANNOTATION = "valkeyctl/job-digest"
