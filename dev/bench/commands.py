@@ -1,4 +1,7 @@
-"""The time of everyday commands at a usual size, which is their baseline, and at ten times that size."""
+"""The time of everyday commands at a usual size, which is their baseline, and at ten times that size.
+
+With `--keep`, this release's saved samples of other commands are kept.
+"""
 
 import json
 import shutil
@@ -6,10 +9,12 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from tempfile import TemporaryDirectory
+from typing import Any
 
 from dev.bench.download import create_backup
 from dev.bench.namespaces import temporary_sandbox
-from dev.bench.record import argument_parser, print_sample, save
+from dev.bench.record import argument_parser, print_sample, save, saved_samples
 from dev.bench.table import Row, report
 from tests.e2e.harness import replication
 from tests.e2e.harness.environment import CHECKOUT
@@ -44,7 +49,7 @@ def time_command(stack: Stack, *arguments: str) -> float:
 
 
 def measure_backups(sandbox: Sandbox) -> Iterator[Sample]:
-    """Time `backup list` with more and more backups in a bucket, and `backup verify` of a larger and larger one."""
+    """Time `backup list` with more and more backups in a bucket, and other commands with a larger and larger one."""
     sandbox.kube.create_namespace(sandbox.namespace)
     with s3_server(sandbox) as s3:
         s3.grant(sandbox.namespace)
@@ -65,6 +70,30 @@ def measure_backups(sandbox: Sandbox) -> Iterator[Sample]:
         for scale in (1, GROWTH):
             name = create_backup(sandbox.kube, stack, scale * MEGABYTES)
             yield Sample("backup verify", scale, time_command(stack, "backup", "verify", INSTANCE, name))
+            with TemporaryDirectory() as folder:
+                time_command(stack, "backup", "download", INSTANCE, name, "--to", folder)
+                yield Sample("backup upload", scale, time_command(stack, "backup", "upload", f"{folder}/{name}"))
+
+
+def measure_certificates(sandbox: Sandbox) -> Iterator[Sample]:
+    """Time the rotation of a generated CA, and a preview, for a cluster with a client certificate per member."""
+    stack = sandbox.stack()
+    for rotation, scale in enumerate((1, GROWTH)):
+        stack.configure({INSTANCE: _with_certificates(scale * SHARDS, rotation)})
+        stack.up(timeout_s=TIMEOUT_S)
+        yield Sample("preview with certificates", scale, round(stack.run("preview", timeout_s=TIMEOUT_S).seconds, 2))
+        stack.configure({INSTANCE: _with_certificates(scale * SHARDS, rotation + 1)})
+        yield Sample("rotation of the CA", scale, round(stack.up(timeout_s=TIMEOUT_S).seconds, 2))
+
+
+def _with_certificates(members: int, rotation: int) -> dict[str, Any]:
+    tls = {
+        "certificate": {"generate": {"rotateCa": f"rotation-{rotation}", "overlapSeconds": 0}},
+        "clientAuth": {"mode": "required", "certificateUser": "CN"},
+    }
+    user = {"certificate": True, "connectionSecret": {}, "commands": {"allow": ["@connection"]}}
+    users = [{"name": f"app{number}", **user} for number in range(members)]
+    return small(shards=members, replicas=0, networking={"tls": tls}, users=users)
 
 
 def measure_top(sandbox: Sandbox) -> Iterator[Sample]:
@@ -102,6 +131,7 @@ def measure_policies(sandbox: Sandbox) -> Iterator[Sample]:
 
 SCENARIOS: dict[str, Callable[[Sandbox], Iterator[Sample]]] = {
     "backups": measure_backups,
+    "certificates": measure_certificates,
     "top": measure_top,
     "status": measure_status,
     "policies": measure_policies,
@@ -130,7 +160,9 @@ def main() -> int:
                 samples.append(sample)
                 print_sample(sample)
     if arguments.keep:
-        save("commands", samples)
+        measured = {sample.command for sample in samples}
+        others = [one for one in saved_samples("commands", Sample) if one.command not in measured]
+        save("commands", [*others, *samples])
     return report(rows(samples))
 
 

@@ -5,7 +5,6 @@ The event `overload` then doubles the write rate for one drain after another, un
 With `--keep`, each sample is saved at once, and this release's saved samples of other cases are kept.
 """
 
-import json
 import os
 import sys
 import time
@@ -18,7 +17,7 @@ from typing import Any
 
 from dev.bench.cache_load import CacheLoad
 from dev.bench.namespaces import temporary_sandbox
-from dev.bench.record import CURRENT_RELEASE, RESULTS, argument_parser, core_ms, print_sample, save
+from dev.bench.record import RESULTS, argument_parser, core_ms, print_sample, save, saved_samples
 from dev.bench.table import Row, report
 from tests.e2e.harness import direct
 from tests.e2e.harness.environment import VERSION
@@ -220,11 +219,8 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 def save_with_other_cases(samples: Sequence[Sample]) -> None:
     """Save the samples, and keep those that this release has saved for other cases and events."""
-    path = RESULTS / f"{RESULT}.json"
-    path.parent.mkdir(exist_ok=True)
-    result: dict[str, Any] = json.loads(path.read_text()) if path.exists() else {}
-    # The file names one release, so older samples would appear to be new.
-    saved = [Sample(**fields) for fields in result["samples"]] if result.get("release") == CURRENT_RELEASE else []
+    (RESULTS / RESULT).parent.mkdir(exist_ok=True)
+    saved = saved_samples(RESULT, Sample)
     measured = {(one.case, one.event) for one in samples}
     save(RESULT, [*(one for one in saved if (one.case, one.event) not in measured), *samples])
 

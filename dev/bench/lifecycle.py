@@ -6,7 +6,6 @@ destroyed. It has no volumes and no exporter. A client writes every 5 ms during 
 A run measures either the working tree or, with `--baseline`, the release. The other side comes from the saved results.
 """
 
-import json
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
@@ -18,7 +17,7 @@ from typing import Any
 
 from dev.bench.cluster_operations import ROLLOUT, SCALE_IN, SCALE_OUT, SHARDS, Sample, Workload
 from dev.bench.namespaces import temporary_sandbox
-from dev.bench.record import RESULTS, argument_parser, print_sample, save
+from dev.bench.record import argument_parser, print_sample, save, saved_samples
 from dev.bench.table import Row, report
 from dev.bench.timeline import chart, watching_pods
 from tests.e2e.harness import probe
@@ -91,11 +90,6 @@ def _without_client(step: str, result: Result) -> tuple[Sample, Result]:
     return sample, result
 
 
-def _saved_samples() -> list[Sample]:
-    path = RESULTS / "lifecycle.json"
-    return [Sample(**sample) for sample in json.loads(path.read_text())["samples"]] if path.exists() else []
-
-
 def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples against the targets. Each run of the working tree is compared with the same baseline."""
     table: list[Row] = []
@@ -126,7 +120,7 @@ def main() -> int:
     arguments = parser.parse_args()
     updates = [name for name in UPDATES if arguments.only in name]
     kube = Kube()
-    samples = [sample for sample in _saved_samples() if sample.baseline != arguments.baseline]
+    samples = [sample for sample in saved_samples("lifecycle", Sample) if sample.baseline != arguments.baseline]
     with checkout(BASELINE_RELEASE) if arguments.baseline else nullcontext() as release:
         for _ in range(arguments.runs):
             samples += measure(kube, release, updates, arguments.charts)

@@ -87,16 +87,19 @@ class Commands:
         return self._time("replace", name, "--yes", is_working=is_missing)
 
     def restore_keys(self) -> Sample:
-        """Delete keys, and time their restore. Its work lasts from the creation of the Job's Pod until its end."""
+        """Delete keys, and time their restore. Its work lasts from the creation of the Job's Pod until all are back."""
         namespace = self.stack.namespace
         primary = self.member("master")
         probe.command(self.kube, namespace, primary, f'EVAL "{_DELETE}" 0')
 
-        def is_restoring() -> bool:
-            pods = self.kube.items("pods", namespace, "batch.kubernetes.io/job-name")
-            return any(pod["status"]["phase"] in ("Pending", "Running") for pod in pods)
+        with direct.connect(self.kube.get("pods", namespace, primary) or {}) as server:
 
-        sample = self._time("backup restore-keys", "--match", "part0:*", "--yes", is_working=is_restoring)
+            def is_restoring() -> bool:
+                pods = self.kube.items("pods", namespace, "batch.kubernetes.io/job-name")
+                has_job = any("deletionTimestamp" not in pod["metadata"] for pod in pods)
+                return has_job and int(server.execute("DBSIZE")) < self.scale * KEYS
+
+            sample = self._time("backup restore-keys", "--match", "part0:*", "--yes", is_working=is_restoring)
         if (found := int(probe.command(self.kube, namespace, primary, "DBSIZE"))) != self.scale * KEYS:
             raise RuntimeError(f"the instance has {found} keys after the restore")
         return sample

@@ -75,6 +75,13 @@ def save(benchmark: str, samples: Sequence[Any], **extra: object) -> None:
     print(f"saved {path}")
 
 
+def saved_samples[Sample](benchmark: str, kind: type[Sample]) -> list[Sample]:
+    """Return the samples that this release has saved. A file names one release, so older ones would appear new."""
+    path = RESULTS / f"{benchmark}.json"
+    result: dict[str, Any] = json.loads(path.read_text()) if path.exists() else {}
+    return [kind(**fields) for fields in result["samples"]] if result.get("release") == CURRENT_RELEASE else []
+
+
 def _revision() -> str | None:
     """Return the current commit, or None outside a Git checkout.
 

@@ -65,6 +65,9 @@ OPERATIONS = (
 GROWTH = (
     Comparison("commands", "backup list", "`backup list` of 70 backups in a bucket", "7 backups"),
     Comparison("commands", "backup verify", "`backup verify` of 300 MB", "30 MB"),
+    Comparison("commands", "backup upload", "`backup upload` of 300 MB", "30 MB"),
+    Comparison("commands", "rotation of the CA", "`rotateCa` with 30 members and 30 client certificates", "3 of each"),
+    Comparison("commands", "preview with certificates", "Preview of that cluster", "3 of each"),
     Comparison("commands", "status", "`status` of 30 instances", "3 instances"),
     Comparison("commands", "top", "`top` of 30 shards", "3 shards"),
     Comparison("top_keys", "2,000,000 keys: command", "`top --keys` of two million keys", "200,000 keys"),
