@@ -10,7 +10,7 @@ from unittest.mock import ANY, MagicMock, Mock
 import pytest
 
 from valkeyctl.agent.files import AppliedConfig
-from valkeyctl.agent.memory import fragmentation, sockets
+from valkeyctl.agent.memory import clients, fragmentation, sockets
 from valkeyctl.agent.memory import guard as guard_module
 from valkeyctl.agent.memory.backoff import FORGET_USER_S, Backoff, plan_backoff
 from valkeyctl.agent.memory.guard import MemoryGuard
@@ -18,7 +18,7 @@ from valkeyctl.agent.memory.reading import Reading, Replica, Usage, Volume
 from valkeyctl.agent.memory.rules import Cancel, Cause, End, EndReason, Pause, Rewrite, Run, decide
 from valkeyctl.agent.memory.state import MAX_WAIT_S, PROGRESS_S, Fork, State, observe
 from valkeyctl.agent.source.session import FULL_SYNC_RETRY_S
-from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, with_loan
 from valkeyctl.dataplane.model import Address
 
 LIMIT, MAXMEMORY = 256 * MIB, 179 * MIB
@@ -402,3 +402,32 @@ def test_checks_of_a_fork_get_closer_before_writes_must_wait(left_mib: int, expe
     guard = MemoryGuard(MagicMock())
     guard._cap = MagicMock(cap=0)
     assert guard._interval_s(Usage(limit, limit - left_mib * MIB, child=7)) == pytest.approx(expected_s)
+
+
+@pytest.mark.parametrize(
+    ("data_mib", "held_mib", "lent_mib", "expected_mib"),
+    [
+        pytest.param(76, 0, 68, 40, id="data takes the loan back"),
+        pytest.param(76, 41, 68, 48, id="buffer of a large SET"),
+        pytest.param(76, 43, 44, 44, id="held buffers raise no loan"),
+        pytest.param(100, 41, 68, 32, id="buffers that would evict keys"),
+    ],
+)
+def test_loan_is_not_taken_from_buffers_that_fit_beside_the_data(
+    data_mib: int, held_mib: int, lent_mib: int, expected_mib: int
+) -> None:
+    usual = MemoryBudget(LIMIT).directives()
+    config = with_loan(usual, (2 * lent_mib - 32) * MIB, has_aof=False)
+    used_mib = data_mib + held_mib
+    fields = {"maxmemory": 128 * MIB, "used_memory": used_mib * MIB, "mem_clients_normal": held_mib * MIB}
+    current = replace(reading(used_mib, **fields), config=config)
+    link = Mock(execute=lambda command: config.update(zip(command[2::2], command[3::2], strict=True)))
+    assert list(clients.bound_buffers(link, current, current)) == []
+    assert int(config["maxmemory-clients"]) == expected_mib * MIB
+
+
+def test_percentage_for_clients_gets_no_loan() -> None:
+    idle = reading(20, used_memory=20 * MIB)
+    current = replace(idle, config={**idle.config, "maxmemory-clients": "10%"})
+    link = Mock()
+    assert (list(clients.bound_buffers(link, current, current)), link.mock_calls) == ([], [])
