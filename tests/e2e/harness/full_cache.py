@@ -23,9 +23,10 @@ WRITES_PER_S = 5000
 #: The longest write gap if the memory guard does not wait for a fork, on a busy machine.
 MAX_GAP_S = 2.5
 MAXMEMORY = MemoryBudget(256 * MIB).maxmemory
+IS_FORKLESS = has_reliable_forkless(image_of(VERSION))
 #: The `config` of a cache whose full syncs fork in any version, for the tests that wait for a slow fork to be ended.
 FORKING_CACHE = {"maxmemory-policy": "allkeys-lru"}
-if has_reliable_forkless(image_of(VERSION)):
+if IS_FORKLESS:
     FORKING_CACHE["forkless-policy"] = "require-fork"
 #: The same `maxmemory` with Valkey's own buffer limits, and a limit at which the memory guard never acts.
 AMPLE_MEMORY = {

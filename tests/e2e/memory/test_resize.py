@@ -8,13 +8,14 @@ from tests.e2e.changes.steps import deploy
 from tests.e2e.harness import direct, pod_processes, probe, replication
 from tests.e2e.harness.client import PYTHON
 from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.full_cache import IS_FORKLESS
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.rbac import DEPLOYER, write_deployer_kubeconfig
 from tests.e2e.harness.replication import FAILOVER, REPLICA
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.journeys import steps
 from tests.e2e.memory.resize_load import deploy_full_cluster, double_memory, resources
-from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+from valkeyctl.dataplane.memory_budget import FORKLESS_PERCENT, MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.quantity import quantity
@@ -47,7 +48,8 @@ def assert_limit(pods: Collection[Object], limit_mib: int) -> None:
         assert quantity(server["resources"]["limits"]["memory"]) == limit_mib * MIB
         with direct.connect(pod) as session:
             info = probe.parse_info(session.execute("INFO", "memory"))
-        assert int(info["maxmemory"]) == MemoryBudget(limit_mib * MIB).maxmemory, pod["metadata"]["name"]
+        budget = MemoryBudget.raised(limit_mib * MIB, FORKLESS_PERCENT if IS_FORKLESS else 0)
+        assert int(info["maxmemory"]) == budget.maxmemory, pod["metadata"]["name"]
 
 
 def test_full_busy_cluster_doubles_its_memory(sandbox: Sandbox, kube: Kube) -> None:
