@@ -13,6 +13,7 @@ import sys
 from hashlib import sha256
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import MAGIC_NUMBER
+from zipimport import zipimporter
 lazy from compression import zstd  # `valkeyctl` also imports this module, and works without libzstd.
 
 # As in the standard library, this avoids the import of `typing`.
@@ -20,7 +21,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import ModuleType
-    from zipimport import zipimporter
 
 #: The variable with the SHA-256 digest of the bytecode. Its value comes from the Pod template.
 DIGEST_VARIABLE = "VALKEY_BYTECODE"
@@ -82,6 +82,8 @@ class Finder:
     def install(self) -> None:
         """Handle all further imports, except those of built-in and frozen modules."""
         sys.dont_write_bytecode = True
+        if sys.version_info < (3, 15, 1):
+            zipimporter.get_filename = _source_path  # pyright: ignore[reportAttributeAccessIssue]
         sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
 
     def find_spec(
@@ -100,6 +102,12 @@ class Finder:
     def bytecode_of(self, name: str, _sources: SourceFileLoader | zipimporter, /) -> bytes | None:
         """Return the `.pyc` file of a module, if there is one, and release its memory."""
         return self.modules.pop(name, None)
+
+
+def _source_path(bundle: zipimporter, name: str) -> str:
+    """Return the path of a module in a bundle. Python 3.15.0 would compile the module for that, despite bytecode."""
+    stem = f"{bundle.archive}/{name.replace('.', '/')}"
+    return f"{stem}/__init__.py" if bundle.is_package(name) else f"{stem}.py"
 
 
 def read_bytecode() -> dict[str, bytes]:

@@ -80,6 +80,22 @@ def test_bytecode_runs_only_with_its_digest_its_python_and_its_source(container:
     assert (result.stdout, result.stderr) == ("source\n" if fault else "bytecode\n", "")
 
 
+def test_first_release_of_python_3_15_does_not_compile_a_module_to_find_it(container: Container) -> None:
+    main = """\
+import sys, zipimport
+from valkeyctl.importer import Finder
+def main():
+    sys.version_info = (3, 15, 0)
+    zipimport.zipimporter.get_filename = None  # In that release, it compiles the module.
+    Finder({}).install()
+    from valkeyctl.dataplane import errors
+    print(sys.modules["valkeyctl.dataplane"].__file__, errors.__file__)
+"""
+    result = container.run(main, {})
+    paths = [path.partition(f"{BUNDLE_FILE}/")[2] for path in result.stdout.split()]
+    assert paths == ["valkeyctl/dataplane/__init__.py", "valkeyctl/dataplane/errors.py"], result.stderr
+
+
 def test_a_module_that_another_patch_release_has_changed_is_compiled(container: Container) -> None:
     same = Path(os.__file__).with_name("colorsys.py").read_bytes()
     modules = {"colorsys": marked(same, "print('same')"), "keyword": marked(b"older", "print('changed')")}
