@@ -72,7 +72,8 @@ def measure_backups(sandbox: Sandbox) -> Iterator[Sample]:
             yield Sample("backup verify", scale, time_command(stack, "backup", "verify", INSTANCE, name))
             with TemporaryDirectory() as folder:
                 time_command(stack, "backup", "download", INSTANCE, name, "--to", folder)
-                yield Sample("backup upload", scale, time_command(stack, "backup", "upload", f"{folder}/{name}"))
+                seconds = time_command(stack, "backup", "upload", f"{folder}/{name}", "--yes")
+            yield Sample("backup upload", scale, seconds)
 
 
 def measure_certificates(sandbox: Sandbox) -> Iterator[Sample]:
