@@ -28,6 +28,7 @@ BACKUPS = 7
 MEGABYTES = 30
 INSTANCES = 3
 SHARDS = 3
+CERTIFICATES = 3
 TIMEOUT_S = 900.0
 PACK_OPTIONS = ("--policy-pack", "policies", "--policy-pack-config", "policies/profiles/dev.json")
 
@@ -77,24 +78,24 @@ def measure_backups(sandbox: Sandbox) -> Iterator[Sample]:
 
 
 def measure_certificates(sandbox: Sandbox) -> Iterator[Sample]:
-    """Time the rotation of a generated CA, and a preview, for a cluster with a client certificate per member."""
+    """Time the rotation of a generated CA, and a preview, with more members and more client certificates."""
     stack = sandbox.stack()
     for rotation, scale in enumerate((1, GROWTH)):
-        stack.configure({INSTANCE: _with_certificates(scale * SHARDS, rotation)})
+        stack.configure({INSTANCE: _with_certificates(scale, rotation)})
         stack.up(timeout_s=TIMEOUT_S)
         yield Sample("preview with certificates", scale, round(stack.run("preview", timeout_s=TIMEOUT_S).seconds, 2))
-        stack.configure({INSTANCE: _with_certificates(scale * SHARDS, rotation + 1)})
+        stack.configure({INSTANCE: _with_certificates(scale, rotation + 1)})
         yield Sample("rotation of the CA", scale, round(stack.up(timeout_s=TIMEOUT_S).seconds, 2))
 
 
-def _with_certificates(members: int, rotation: int) -> dict[str, Any]:
+def _with_certificates(scale: int, rotation: int) -> dict[str, Any]:
     tls = {
         "certificate": {"generate": {"rotateCa": f"rotation-{rotation}", "overlapSeconds": 0}},
         "clientAuth": {"mode": "required", "certificateUser": "CN"},
     }
     user = {"certificate": True, "connectionSecret": {}, "commands": {"allow": ["@connection"]}}
-    users = [{"name": f"app{number}", **user} for number in range(members)]
-    return small(shards=members, replicas=0, networking={"tls": tls}, users=users)
+    users = [{"name": f"app{number}", **user} for number in range(scale * CERTIFICATES)]
+    return small(shards=scale, replicas=0, allowFewShards=True, networking={"tls": tls}, users=users)
 
 
 def measure_top(sandbox: Sandbox) -> Iterator[Sample]:
