@@ -63,11 +63,11 @@ OPERATIONS = (
 )
 #: Commands at ten times a usual size, which is their baseline.
 GROWTH = (
-    Comparison("commands", "backup list", "`backup list` of 70 backups in a bucket", "7 backups"),
-    Comparison("commands", "backup verify", "`backup verify` of 300 MB", "30 MB"),
-    Comparison("commands", "backup upload", "`backup upload` of 300 MB", "30 MB"),
-    Comparison("commands", "rotation of the CA", "`rotateCa` with 10 members and 30 client certificates", "1 and 3"),
-    Comparison("commands", "preview with certificates", "Preview of that cluster", "1 and 3"),
+    Comparison("maintenance", "backup list", "`backup list` of 70 backups in a bucket", "7 backups"),
+    Comparison("maintenance", "backup verify", "`backup verify` of 300 MB", "30 MB"),
+    Comparison("maintenance", "backup upload", "`backup upload` of 300 MB", "30 MB"),
+    Comparison("maintenance", "rotation of the CA", "`rotateCa` with 10 members and 30 client certificates", "1 and 3"),
+    Comparison("maintenance", "preview with certificates", "Preview of that cluster", "1 and 3"),
     Comparison("commands", "status", "`status` of 30 instances", "3 instances"),
     Comparison("commands", "top", "`top` of 30 shards", "3 shards"),
     Comparison("top_keys", "2,000,000 keys: command", "`top --keys` of two million keys", "200,000 keys"),
