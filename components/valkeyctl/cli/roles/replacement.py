@@ -27,7 +27,7 @@ lazy from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 SETTLE_TIMEOUT_S = 3.0
 """Seconds for which a refusal is checked again under the Lease, because a replica can lag for a moment."""
 _BACKOFF = 1.01
-"""The growth of the interval between two checks of the new Pod. A small one takes seconds, a large one minutes."""
+"""The growth of the interval between two checks of the new Pod, whose full sync can take seconds or hours."""
 
 
 def replace_member(session: Session, name: str, *, reason: str, timeout_s: int, yes: bool) -> None:

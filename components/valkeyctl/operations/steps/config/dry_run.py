@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from itertools import batched
 
 from valkeyctl.dataplane.auth.acl import render_users
 from valkeyctl.dataplane.auth.users import UserSpec
@@ -81,10 +80,11 @@ def dry_run_setting(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint], 
 
     Returns whether a server completed the test. Raises ConfigRejectedError.
     """
-    batches = batched(sorted(endpoints), MAX_TEST_CANDIDATES, strict=False)
-    responding = (read_servers(pool, {member: endpoints[member] for member in batch}) for batch in batches)
-    servers = next(filter(None, responding), None)
-    if servers is None:
+    # A connection to every member would delay the command, so the others are queried only if the first do not respond.
+    ordered = sorted(endpoints.items())
+    servers = read_servers(pool, dict(ordered[:MAX_TEST_CANDIDATES]))
+    servers = servers or read_servers(pool, dict(ordered[MAX_TEST_CANDIDATES:]))
+    if not servers:
         return False
     member = min(servers, key=lambda candidate: servers[candidate].is_primary)
     outcome = pool.each({member: endpoints[member]}, partial(_try_settings, settings={name: value}))[member]
