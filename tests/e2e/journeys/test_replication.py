@@ -42,6 +42,9 @@ def test_first_up(deployment: GroupPair) -> None:
     statuses = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
     assert {status["instance"]: status["phase"] for status in statuses} == {"cache": "Ready", "orders": "Ready"}
 
+    # A replica can follow the Lease before its holder has promoted itself, and so before it may log in (ADR 12).
+    steps.assert_system_users_were_never_denied(deployment, after_restarts=True)
+    steps.on_every_server(deployment, "ACL LOG RESET")
     steps.assert_agents_have_own_user(deployment)
     deployment.write(1000)
     deployment.assert_nothing_lost()
