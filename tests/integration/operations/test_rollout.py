@@ -171,6 +171,18 @@ def test_rollout_fails_if_pdb_never_allows_eviction(env: RolloutEnv, monkeypatch
     assert set(env.sets.revisions().values()) == {GOOD}
 
 
+def test_rollout_stops_if_a_quota_would_reject_the_next_pod(env: RolloutEnv) -> None:
+    """The quota has been lowered since the preview."""
+    status = {"hard": {"pods": "5"}, "used": {"pods": "6"}}
+    env.fake.put("/api/v1/namespaces/valkey/resourcequotas/team", {"spec": {}, "status": status})
+    revision = {"data": {"spec": {"template": {"spec": {}}}}}
+    env.fake.put(f"/apis/apps/v1/namespaces/valkey/controllerrevisions/{GOOD}", revision)
+    env.sets.declare("r2")
+    with pytest.raises(UpdateFailedError, match="stopped before Pod sessions-s0-1: ResourceQuota team has no room"):
+        env.update(workload_revision="r2")
+    assert set(env.sets.revisions().values()) == {GOOD}
+
+
 def test_pending_pod_of_removed_shard_does_not_block_rollout(env: RolloutEnv) -> None:
     """An unschedulable scale-out is reverted together with a template change."""
     env.fake.put(f"{SETS}/sessions-s3", workload(3, replicas=1))

@@ -6,6 +6,7 @@ The rules are those of https://kubernetes.io/docs/concepts/policy/resource-quota
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fractions import Fraction
+from typing import NamedTuple
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of
@@ -18,6 +19,18 @@ _POD_COUNTS = ("pods", "count/pods")
 _CLAIM_COUNTS = ("persistentvolumeclaims", "count/persistentvolumeclaims")
 _CONTAINER_LISTS = ("initContainers", "containers")
 _KINDS = ("requests", "limits")
+#: The remedy for an update that a quota stops after Pulumi has written the new Pod template.
+QUOTA_REMEDY = (
+    "Raise the quota or revert the change, and run `pulumi up` again. "
+    "Until then, the quota may reject a Pod that is recreated, for example in a drain."
+)
+
+
+class Shortfall(NamedTuple):
+    """The name of a ResourceQuota that is too small, and a description of what it lacks."""
+
+    quota: str
+    cause: str
 
 
 @dataclass(frozen=True)

@@ -18,26 +18,14 @@ from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery
-from valkeyctl.kube.pods.quota import QuotaLimit, as_admitted, read_quotas
+from valkeyctl.kube.pods.quota import QuotaLimit, Shortfall, as_admitted, read_quotas
 from valkeyctl.kube.pods.size import server_container
 from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.inputs.props import SharedInputs
 from valkeyctl.operations.observe.resize import read_original_template
 
-#: The remedy for an update that a quota stops after Pulumi has written the new Pod template.
-QUOTA_REMEDY = (
-    "Raise the quota or revert the change, and run `pulumi up` again. "
-    "Until then, the quota may reject a Pod that is recreated, for example in a drain."
-)
 _BYTE_RESOURCES = ("memory", "storage", "hugepages-")
-
-
-class Shortfall(NamedTuple):
-    """The name of a ResourceQuota that is too small, and a description of what it lacks."""
-
-    quota: str
-    cause: str
 
 
 @dataclass(frozen=True, kw_only=True)

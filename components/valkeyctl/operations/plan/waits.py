@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.pods.quota import QUOTA_REMEDY, Shortfall
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.plan.rollout_model import (
     Await,
@@ -34,6 +35,7 @@ class Waits:
         cannot_follow: The members whose old server may be unable to replicate a new one, as far as the Pods show.
         failover: The wait until a failover could promote the extra copies.
         dns: By member, the wait until clients can find its Pod by name.
+        shortfall: The quota that would reject a new Pod.
     """
 
     failure: Refuse | None = None
@@ -45,6 +47,7 @@ class Waits:
     cannot_follow: frozenset[Member] = frozenset()
     failover: Hold | None = None
     dns: Mapping[Member, Hold] = field(default_factory=dict[Member, Hold])
+    shortfall: Shortfall | None = None
 
 
 NO_WAITS = Waits()
@@ -61,6 +64,7 @@ def wait_before(step: RolloutStep, instance: ObservedInstance, pods: Pods, waits
         or next(_countdowns_before(step, instance, pods, waits), None)
         or waits.failover
         or await_dns(step, waits)
+        or _refuse_without_room(step, pods, waits.shortfall)
     )
 
 
@@ -96,6 +100,13 @@ def old_members(instance: ObservedInstance, pods: Pods, shard: int) -> frozenset
     if proven and proven <= instance.shards[shard].servers.keys() and _has_one_minor_version(instance, shard):
         return proven
     return frozenset(pod.member for pod in running)
+
+
+def _refuse_without_room(step: RolloutStep, pods: Pods, shortfall: Shortfall | None) -> Refuse | None:
+    if shortfall is None or not isinstance(step, Replace):
+        return None
+    what = f"the rollout stopped before Pod {pods[step.members[0]].pod}: ResourceQuota {shortfall.quota} has no room"
+    return Refuse(what, shortfall.cause, QUOTA_REMEDY)
 
 
 def _await_extra_copies(step: RolloutStep, instance: ObservedInstance, pods: Pods) -> Await | None:

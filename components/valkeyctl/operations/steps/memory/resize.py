@@ -16,6 +16,7 @@ from valkeyctl.dataplane.wait import CLOCK, POLL_S, Clock, Poll
 from valkeyctl.kube.api.objects import Object, terminating
 from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
 from valkeyctl.kube.pods.discovery import MemberDiscovery, is_server_running
+from valkeyctl.kube.pods.quota import QUOTA_REMEDY
 from valkeyctl.kube.pods.resize import (
     ResizePhase,
     announce_memory_limits,
@@ -28,7 +29,6 @@ from valkeyctl.kube.pods.size import server_status, size_of
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.operations.inputs.props import AssignmentInputs
 from valkeyctl.operations.observe.limits import is_lower, maxmemory_of, read_limits
-from valkeyctl.operations.observe.quota import QUOTA_REMEDY
 from valkeyctl.operations.observe.resize import (
     Resize,
     ResizePlan,

@@ -14,13 +14,14 @@ from valkeyctl.dataplane.view import join_truncated
 from valkeyctl.dataplane.wait import FAST_POLL_S, Poll
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
+from valkeyctl.kube.pods.quota import Shortfall
 from valkeyctl.kube.pods.resize import announce_memory_limits
 from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of, read_pod_states
 from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, sync_paused
 from valkeyctl.operations.inputs.props import ExtraCopyMode
 from valkeyctl.operations.inputs.session import Session
 from valkeyctl.operations.observe.canaries import observe_canaries
-from valkeyctl.operations.observe.quota import QUOTA_REMEDY, find_rollout_shortfall
+from valkeyctl.operations.observe.quota import find_rollout_shortfall
 from valkeyctl.operations.plan.budgets import Bypass, is_undisturbed, server_bypass
 from valkeyctl.operations.plan.canary_model import ObservedCanaries
 from valkeyctl.operations.plan.rollout_model import ObservedInstance, Replace, rollout_pods
@@ -109,6 +110,17 @@ class PodReplacer:
         dns = self._dns.holds(by_name, self._observed.now)
         return replace(self.canary.state(self._observed).waits(), sidecar=sidecar, dns=dns)
 
+    def find_shortfall(self) -> Shortfall | None:
+        """Return the quota that has no room for the rest of the rollout, or None. Raises KubeError.
+
+        `Preflight` has checked that too, but it reserves nothing. Another instance may have taken the room since then.
+        """
+        desired = self.session.desired
+        members = set(desired.members)
+        if desired.extra_copy is not ExtraCopyMode.REQUIRED:
+            members -= set(desired.extra_members)  # They are removed if a permanent member needs their room.
+        return find_rollout_shortfall(desired, self.discovery, members)
+
     def await_dns(self, targets: Collection[Member]) -> None:
         """Wait until clients can follow a switchover to these members. Raises the errors of the operation."""
         if self.session.desired.announces_pod_names:
@@ -183,7 +195,7 @@ class PodReplacer:
         """Evict the Pods in `step`, or delete them if they run no server. Return whether any Pod was removed.
 
         Stops at the first Pod that cannot be removed, because the step may no longer be safe by a retry. Raises
-        BlockedError if a PodDisruptionBudget has refused for too long or a quota is too small, or KubeError.
+        BlockedError if a PodDisruptionBudget has refused for too long, or KubeError.
         """
         if self.session.desired.temporary_members:  # Their Pods may have been recreated without the label.
             label_temporary_pods(self.discovery, self.session.desired)
@@ -229,30 +241,11 @@ class PodReplacer:
         """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one."""
         if not step.not_running and self._evictor.is_backing_off(pod):
             return False
-        if is_first and not step.not_running:
-            self._require_quota(pod)
         self._volumes.before_removal(pod, self.pods)
         may_bypass = partial(self._may_bypass, pod, is_first=is_first)
         if removed := self._evictor.remove(pod, step, may_bypass):
             self._volumes.after_removal(pod, may_hold_data=step.not_running)
         return removed
-
-    def _require_quota(self, pod: PodState) -> None:
-        """Raise BlockedError if a quota has no room for the rest of the rollout.
-
-        `Preflight` has checked that too, but it reserves nothing. Another instance may have taken the room since then.
-        """
-        desired = self.session.desired
-        members = set(desired.members)
-        if desired.extra_copy is not ExtraCopyMode.REQUIRED:
-            members -= set(desired.extra_members)  # They are removed if a permanent member needs their room.
-        if shortfall := find_rollout_shortfall(desired, self.discovery, members):
-            raise BlockedError(
-                f"the rollout stopped before Pod {pod.pod}: ResourceQuota {shortfall.quota} has no room",
-                where=self.ref.instance,
-                cause=shortfall.cause,
-                remedy=QUOTA_REMEDY,
-            )
 
     def _may_bypass(self, pod: PodState, refusal: str, *, is_first: bool) -> bool:
         leaving = self.session.spec.leaving

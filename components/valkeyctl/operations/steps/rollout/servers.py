@@ -77,7 +77,7 @@ class ServerRollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseSte
 
     def _next_step(self, *, listed: bool) -> RolloutStep:
         self._replacer.maintain(listed=listed)
-        step = self._plan_step(self._current_spec(), self._view)
+        step = self._plan_step(self._current_spec(), self._view, reads_quotas=listed)
         if isinstance(step, Finished) and not self._is_reconciled():
             return Await("waiting for the last new Pods to be in sync")
         return step
@@ -104,8 +104,8 @@ class ServerRollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseSte
             return planned
         return Done() if isinstance(self._plan_step(spec, view), Replace) else planned
 
-    def _plan_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
-        """Return the planner's step. If that is a `Hold`, show it as progress."""
+    def _plan_step(self, spec: SpecT, view: ViewT, *, reads_quotas: bool = False) -> RolloutStep:
+        """Return the planner's step, and show a `Hold` as progress. A step to execute needs `reads_quotas`."""
         replacer = self._replacer
         instance = self._observed(spec, view)
         pods = rollout_pods(replacer.pods)
@@ -118,6 +118,8 @@ class ServerRollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseSte
             avoided = read_avoided_nodes(replacer.api, replacer.ref.namespace, replacer.ref.instance)
             options = replace(self._options, spread=replace(self._options.spread, avoided=avoided))
             step = plan_rollout(instance, pods, options, waits)
+        elif reads_quotas and isinstance(step, Replace) and not step.not_running:
+            step = plan_rollout(instance, pods, self._options, replace(waits, shortfall=replacer.find_shortfall()))
         if isinstance(step, Hold):
             replacer.canary.record_hold(step)
             replacer.operation.progress(step.reason)
@@ -134,7 +136,7 @@ class ServerRollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseSte
         another member may have failed or restarted empty, which leaves this Pod with the only copy.
         """
         self._replacer.maintain(listed=True, if_older_than_s=EVICTION_RETRY_S)
-        step = self._plan_step(spec, view)
+        step = self._plan_step(spec, view, reads_quotas=True)
         if not isinstance(step, Replace) or self._replacer.replace(step):
             return Done()
         return Steps((), (Wait(step.members[0], "the PodDisruptionBudget allows its eviction"),))
