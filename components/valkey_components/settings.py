@@ -247,7 +247,7 @@ def _apply_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
     instances = raw.get("instances")
     if not isinstance(defaults, dict) or not isinstance(instances, dict):
         return dict(raw)
-    shared = cast("dict[str, Any]", defaults)
+    shared = {key: value for key, value in cast("dict[str, Any]", defaults).items() if key not in NOT_IN_DEFAULTS}
     named = cast("dict[str, Any]", instances)
     return {**raw, "instances": with_defaults(shared, named)}
 

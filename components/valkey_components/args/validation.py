@@ -34,7 +34,7 @@ from .deferred import DeferrableModel, UnresolvedError
 Path = tuple[str | int, ...]
 
 #: Keys whose values are never printed, so that a misplaced password does not end up in a log.
-_SENSITIVE_KEY = re.compile(r"pass|auth|secret|token|credential|kubeconfig|^users?$|^acl", re.IGNORECASE)
+_SENSITIVE_KEY = re.compile(r"pass|(?<!client)auth|secret|token|credential|kubeconfig|^users?$|^acl", re.IGNORECASE)
 _MAX_VALUE_LENGTH = 60
 #: The limit on the maps and lists around a value in a Kubernetes object. The deepest field of a Pod needs about half.
 MAX_NESTING = 16

@@ -102,6 +102,12 @@ def test_empty_instances_are_rejected_with_hint(instances: Any) -> None:
     )
 
 
+def test_mode_of_client_authentication_is_not_hidden() -> None:
+    tls = {"certificate": {"generate": True}, "clientAuth": {"mode": "require"}}
+    (line,) = errors_of({"sessions": {"persistence": False, "networking": {"tls": tls}}})
+    assert '.clientAuth.mode = "require": ' in line
+
+
 def test_password_in_acl_rule_is_hidden() -> None:
     for key in ("users", "acl"):
         (line,) = errors_of({"sessions": {key: "user app on >hunter2 ~* +@all"}})

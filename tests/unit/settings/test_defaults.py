@@ -115,6 +115,11 @@ def test_invalid_defaults_are_rejected(defaults: Any, line: str) -> None:
     assert any(line in reported for reported in parsed(defaults, {"a": {}})[0])
 
 
+def test_key_that_cannot_be_a_default_is_one_error() -> None:
+    (line,), _ = parsed({"allowDataLoss": True}, {"a": {}})
+    assert "cannot be a default" in line
+
+
 @pytest.mark.parametrize("value", [True, "yes", "", "lose-data"])
 def test_standing_consent_is_rejected_with_the_correction(value: Any) -> None:
     (line,), _ = parsed({}, {"a": {"persistence": False, "allowDataLoss": value}})
