@@ -13,6 +13,7 @@
 # 4. List the namespaces or Pods of your applications under `networking.policy.clients`, and of Prometheus under `scrapers`.
 # 5. Set the bucket for `backup`, and create the Secret with its access key; see docs/how-to/back-up.md.
 # 6. Grant the deployer the cluster-wide permissions for `agent.admissionPolicy`; see docs/how-to/grant-permissions.md.
+# 7. Choose `architecture`; see docs/how-to/choose-a-topology.md. Unless you need a cluster, set `replica` and remove `shards`.
 # `make policy STACK=prod` and the workflows in examples/ci check this stack against policies/profiles/prod.json.
 config:
   valkey:kubernetes:
