@@ -167,6 +167,9 @@ def test_flushall_is_undone_and_so_is_that_restore(incident: Incident, sandbox: 
 
     # The safety backup has every write that the first restore discarded.
     incident.request(incident.status("bootstrap")["safetyBackup"], "second")
+    refusal = stack.run("preview", expect=None)
+    assert_refused(refusal, "has been used, and approves nothing")
+    stack.merge(INSTANCE, allowDataLoss=printed_code(refusal.output))
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert (client.lost(host, discarded), client.count(host)) == ([], pytest.approx(len(discarded), abs=1))
 

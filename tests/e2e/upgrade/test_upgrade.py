@@ -23,9 +23,9 @@ from tests.e2e.harness.program import Stack, sources
 from tests.e2e.harness.replication import FAILOVER, REPLICA, ReplicationGroup
 from tests.e2e.harness.sandbox import Sandbox, small, tiny
 from tests.e2e.journeys import backups, steps
-from tests.releases import commits
+from tests.releases import upgrade_origins
 from tests.releases.checkout import checkout
-from valkeyctl.kube.records.compatibility import RELEASE, UPGRADES_FROM, is_newer
+from valkeyctl.kube.records.compatibility import RELEASE, is_newer
 from valkeyctl.version import VERSION
 
 KEYS = 1000
@@ -41,7 +41,7 @@ SPECS = {
 }
 #: These have one replica, so each failover is one between an old and a new agent.
 PAIRS = ("sessions", "orders")
-ORIGINS = (f"{UPGRADES_FROM}.0", commits().popitem()[0])
+ORIGINS = upgrade_origins()
 
 # A parameter gives each journey a sandbox of its own.
 pytestmark = pytest.mark.parametrize(
