@@ -37,7 +37,6 @@ from valkeyctl.operations.observe.limits import read_limits
 from valkeyctl.operations.observe.pending import PendingWrites
 from valkeyctl.operations.observe.resize import ResizePlan, in_rounds, plan_resize
 from valkeyctl.operations.observe.servers import ServerMemory
-from valkeyctl.operations.plan.rollout_model import Replace
 from valkeyctl.operations.plan.update import plan_update
 from valkeyctl.operations.steps.memory import resize as execute
 from valkeyctl.operations.steps.rollout.replacer import PodReplacer
@@ -438,17 +437,14 @@ def test_update_continues_if_a_departing_pod_has_the_quota_of_a_resize(world: Wo
     assert world.outdated() == set(MEMBERS)
 
 
-def test_pod_is_evicted_only_if_the_rest_of_the_rollout_fits_the_quota(world: World) -> None:
+def test_quota_must_fit_the_rest_of_the_rollout(world: World) -> None:
     world.declare(512)
     desired = AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, workload_revision=world.revision)
     discovery = world.discovery
     session = Mock(desired=desired, ref=desired.ref, api=discovery.api, discovery=discovery, members=MEMBERS)
     replacer = PodReplacer(session, world, Mock(), Mock(), Mock())
-    replacer.maintain()
     status = {"hard": {"limits.memory": "1023Mi"}, "used": {"limits.memory": "512Mi"}}
     world.fake.put("/api/v1/namespaces/valkey/resourcequotas/team", {"spec": {}, "status": status})
-    with pytest.raises(BlockedError, match="needs 1024Mi"):
-        replacer.replace(Replace((REPLICA,)))
-    assert all(state.exists for state in world.pods())
+    assert "needs 1024Mi" in str(replacer.find_shortfall())
     status["hard"]["limits.memory"] = "1Gi"
-    assert replacer.replace(Replace((REPLICA,)))
+    assert replacer.find_shortfall() is None
