@@ -206,7 +206,11 @@ def test_scale_in(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube)
     assert probe.spread(after) == [5461, 5461, 5462]
     assert slots_moved(before, after) == 4096
     eventually("the Pods of shard 3 are deleted", lambda: len(cluster.pods()) == 6, timeout_s=steps.TIMEOUT_S)
-    assert kube.get("statefulsets", namespace, f"{INSTANCE}-s3") is None
+    eventually(
+        "the StatefulSet of shard 3 is deleted",
+        lambda: kube.get("statefulsets", namespace, f"{INSTANCE}-s3") is None,
+        timeout_s=steps.TIMEOUT_S,
+    )
     deployment.assert_nothing_lost()
 
 
