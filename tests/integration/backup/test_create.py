@@ -184,11 +184,11 @@ def test_migration_that_is_undone_around_the_fork_is_detected(tmp_path: Path, mo
         key = key_of_source(fleet, keys)
 
         @contextmanager
-        def during_migration(*arguments: object) -> Generator[object]:
+        def during_migration(*arguments: object, **options: bool) -> Generator[object]:
             attempts.append(arguments)
             if len(attempts) == 1:
                 open_slot(fleet, fleet.slot(key), key)
-            with open_snapshot(*arguments) as chunks:  # type: ignore[arg-type]
+            with open_snapshot(*arguments, **options) as chunks:  # type: ignore[arg-type]
                 if len(attempts) == 1:
                     fleet.execute(SOURCE, "CLUSTER", "SETSLOT", fleet.slot(key), "STABLE")
                     fleet.execute(TARGET, "MIGRATE", fleet.servers[SOURCE].address, PORT, key, 0, 5000)

@@ -272,6 +272,7 @@ def test_crash_of_a_new_pod_fails_each_update_until_the_container_keeps_running(
     instance.after[step] = lambda: crash(instance, member)
     with pytest.raises(UpdateFailedError, match=failure):
         instance.roll_out()
+    instance.sets.stop_deleted()  # The last step's Pods may still be terminating.
     old_pods = {name for name, revision in instance.sets.revisions().items() if revision != NEW}
     assert ("sessions-s0-0" in old_pods) == (step == REPLACED_REPLICA)
 
@@ -282,6 +283,7 @@ def test_crash_of_a_new_pod_fails_each_update_until_the_container_keeps_running(
     monkeypatch.setattr(canary, "required_uptime_s", crash_again)
     with pytest.raises(UpdateFailedError, match=failure):
         instance.roll_out()
+    instance.sets.stop_deleted()
     assert {name for name, revision in instance.sets.revisions().items() if revision != NEW} == old_pods
 
     monkeypatch.setattr(canary, "required_uptime_s", lambda _crash: 2)
