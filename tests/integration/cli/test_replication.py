@@ -126,7 +126,7 @@ def test_status_diagnoses_sentinel_pods_like_server_pods(stage: GroupEnv, sentin
         "restore node node7",
         "`pulumi up` replaces a Pod without a volume once another member has taken over",
         "check the Sentinels' `image`: valkey/valkey:9.9.9",
-        "add node capacity, or lower `resources`",
+        "add node capacity, or lower the Sentinels' `resources`",
     ]
     (line,) = (line for line in status_output(stage, tmp_path).splitlines() if line.startswith("sessions-sentinel-0 "))
     assert line.split()[-4:] == ["node7", "north", result.sentinels[0].version, "NodeNotReady"]

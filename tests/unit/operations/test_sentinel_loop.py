@@ -36,6 +36,7 @@ class SentinelPods(Shard):
         self.primary = PrimaryStatus(3)
         self.rejecting: list[str] = []
         self.refusal = ""
+        self.silent: set[int] = set()
         self.removed_at: dict[int, float] = {}
         self._listed_at: float | None = None
         self.api.now = lambda: datetime.now(tz=UTC) + timedelta(seconds=self.clock.now)
@@ -65,13 +66,20 @@ class SentinelPods(Shard):
         pass
 
     def query(self) -> tuple[Mapping[Member, Monitored], frozenset[Member]]:
-        return {sentinel(ordinal): {"orders": self.primary} for ordinal in range(3)}, frozenset()
+        responding = (ordinal for ordinal in range(3) if ordinal not in self.silent)
+        return {sentinel(ordinal): {"orders": self.primary} for ordinal in responding}, frozenset()
 
     def servers_rejecting_password(self) -> list[str]:
         return self.rejecting
 
     def add_unready_sidecar(self, ordinal: int) -> None:
         self.manifests[ordinal]["status"]["containerStatuses"].append(UNREADY_SIDECAR)
+
+    def set_quota(self, *, hard: int, used: int) -> None:
+        status = {"hard": {"pods": str(hard)}, "used": {"pods": str(used)}}
+        quota = {"metadata": {"name": "team"}, "spec": {}, "status": status}
+        self.api.items = lambda path, *_: [quota] if path.endswith("/resourcequotas") else []
+        self.api.get = lambda _path: {"data": self.statefulset}  # The ControllerRevision.
 
     def _evict(self, api: object, namespace: str, pod: str, **_: object) -> str:
         if not self.refusal:
@@ -142,6 +150,31 @@ def test_broken_canary_costs_one_sentinel(
     with pytest.raises(error, match=message):
         pods.roll_out(timeout_s=3)
     assert list(pods.removed_at) == [2]
+
+
+def test_rollout_stops_if_a_quota_would_reject_the_next_sentinel(pods: SentinelPods) -> None:
+    pods.on_start = lambda _ordinal: pods.set_quota(hard=6, used=7)
+    with pytest.raises(BlockedError, match="stopped before Pod sessions-s0-1: ResourceQuota team has no room"):
+        pods.roll_out()
+    assert list(pods.removed_at) == [2]
+
+
+def test_quota_that_is_exactly_full_allows_the_rollout(pods: SentinelPods) -> None:
+    pods.set_quota(hard=7, used=7)
+    pods.roll_out()
+    assert list(pods.removed_at) == [2, 1, 0]
+
+
+def test_error_for_a_sentinel_that_cannot_start_has_the_cause(pods: SentinelPods) -> None:
+    def fail_to_pull(ordinal: int) -> None:
+        waiting = {"reason": "ErrImagePull", "message": "not found"}
+        pods.manifests[ordinal]["status"]["containerStatuses"] = [{"name": "sentinel", "state": {"waiting": waiting}}]
+        pods.silent.add(ordinal)
+
+    pods.on_start = fail_to_pull
+    with pytest.raises(BlockedError, match="Pods cannot start: sessions-s0-2") as raised:
+        pods.roll_out()
+    assert raised.value.cause == "sessions-s0-2: ErrImagePull (not found)"
 
 
 @pytest.mark.parametrize(

@@ -382,8 +382,8 @@ def _memory_advice(state: PodState) -> str:
 def _scheduling_advice(state: PodState) -> Iterator[str]:
     """Yield advice for an unschedulable Pod, which lacks a volume, a suitable node, or resources."""
     lacks_volume = _NO_VOLUME.search(state.message) is not None
+    scope = "the Sentinels' " if _is_sentinel(state) else ""
     if lacks_volume:
-        scope = "the Sentinels' " if _is_sentinel(state) else ""
         yield (
             f"set {scope}`persistence.storageClassName` to an existing StorageClass (required if there is no default "
             "one), and `persistence.size` to a size that it can provision; "
@@ -402,11 +402,10 @@ def _scheduling_advice(state: PodState) -> Iterator[str]:
         )
     violates_rule = _SCHEDULING_RULE.search(state.message) is not None
     if violates_rule:
-        scope = "the Sentinels' " if _is_sentinel(state) else ""
         yield f"add a node that satisfies {scope}`scheduling`, or relax it, e.g. change a Required spread to Preferred"
     is_explained = lacks_volume or is_elsewhere or violates_rule
     if not is_explained or "Insufficient" in state.message:
-        yield "add node capacity, or lower `resources`"
+        yield f"add node capacity, or lower {scope}`resources`"
 
 
 def _discard_advice(group: Sequence[PodState]) -> Iterator[str]:

@@ -4,11 +4,13 @@ from http import HTTPStatus
 
 from valkeyctl.dataplane.wait import CLOCK
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiNotFoundError, ApiThrottledError
+from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiError, ApiNotFoundError, ApiThrottledError
 from valkeyctl.kube.api.objects import Object, path_of
 
 #: The longest delay that the API server itself requests. A gateway in front of it could request any.
 _MAX_RETRY_AFTER_S = 32.0
+#: The API server reports this mistake with status 500, and without a reason that would identify it.
+_SEVERAL_BUDGETS = "more than one PodDisruptionBudget"
 
 
 def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False) -> str:
@@ -34,6 +36,14 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False
         CLOCK.sleep(min(error.retry_after_s, _MAX_RETRY_AFTER_S))
         return error.problem
     except ApiBusyError as error:
+        if _SEVERAL_BUDGETS in error.cause:
+            raise ApiError(
+                f"cannot evict Pod {pod}",
+                cause=error.cause,
+                remedy=f"Find the other budget with `kubectl -n {namespace} get pdb`, and narrow its selector or "
+                "delete it. Then run `pulumi up` again.",
+                status=error.status,
+            ) from error
         if error.status != HTTPStatus.TOO_MANY_REQUESTS:
             raise
         return error.cause or error.problem

@@ -17,7 +17,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.quantity import quantity
-from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery
+from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.quota import QuotaLimit, Shortfall, as_admitted, read_quotas
 from valkeyctl.kube.pods.size import server_container
 from valkeyctl.kube.pods.workloads import name_of, revision_of, template_of
@@ -109,18 +109,20 @@ def _describe_amount(amount: Fraction, key: str) -> str:
 
 
 def find_rollout_shortfall(
-    desired: SharedInputs, discovery: MemberDiscovery, members: Collection[Member]
+    discovery: PodDiscovery[Any], members: Collection[Member], desired: SharedInputs | None = None
 ) -> Shortfall | None:
     """Return the first quota that has no room to give all `members` new Pods now. Read-only. Raises KubeError.
 
-    Returns None if they fit, or if the quotas or the Pods' original template cannot be read.
+    `desired` is None for Sentinels. Returns None if the Pods fit, or if the quotas or their original template cannot be
+    read.
     """
     with suppress(ApiForbiddenError, ApiNotFoundError):
         limits = read_quotas(discovery.api, discovery.namespace)
         if not limits or not (pods := pods_by_member(discovery)):
             return None
         template = deepcopy(template_of(min(discovery.workloads(), key=name_of, default={})))
-        if revision_of(template) != desired.workload_revision:  # In a preview, the workload has the old template.
+        # In a preview, the workload has the old template.
+        if desired and revision_of(template) != desired.workload_revision:
             server_container(template)["resources"] = desired.size
         sample = newest_pod(pods.values())
         original = read_original_template(discovery.api, sample)
@@ -129,7 +131,7 @@ def find_rollout_shortfall(
             members=members,
             spec=as_admitted(template.get("spec", {}), original["spec"], sample["spec"]),
             replaces_pods=True,
-            adds_temporary_pods=bool(desired.temporary_members),
+            adds_temporary_pods=bool(desired and desired.temporary_members),
         )
         return find_shortfall(limits, [change])
     return None

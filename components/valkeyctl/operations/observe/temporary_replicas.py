@@ -74,5 +74,5 @@ def certificate_obstacle(desired: SharedInputs, api: Api, names: Collection[str]
 def _quota_obstacle(desired: SharedInputs, discovery: MemberDiscovery) -> str:
     """Return why a quota has no room for three new Pods per shard, or "". The third would take a member's room."""
     peak = SpecOverrides(EXTRA_ORDINAL - desired.replicas).apply_to(desired)
-    shortfall = find_rollout_shortfall(peak, discovery, peak.members)
+    shortfall = find_rollout_shortfall(discovery, peak.members, peak)
     return f"ResourceQuota {shortfall.quota} has no room: {shortfall.cause}" if shortfall else ""

@@ -21,7 +21,7 @@ from valkeyctl.operations.plan.rollout_model import (
     awaits_lower_pod,
     is_replaceable,
 )
-from valkeyctl.operations.plan.waits import NO_WAITS, Waits, await_new_pods
+from valkeyctl.operations.plan.waits import NO_WAITS, Waits, await_new_pods, refuse_without_room
 
 
 @dataclass(frozen=True)
@@ -90,7 +90,12 @@ def _wait_before(step: SentinelStep, sentinels: ObservedSentinels, waits: Waits)
     if not isinstance(step, Replace):
         return None
     new_pods = None if step.not_running else await_new_pods(step, pods, waits)
-    return new_pods or _await_dns(step, pods, waits) or _await_password(sentinels.rejecting_servers)
+    return (
+        new_pods
+        or _await_dns(step, pods, waits)
+        or _await_password(sentinels.rejecting_servers)
+        or refuse_without_room(step, pods, waits.shortfall)
+    )
 
 
 def _await_password(rejecting: Collection[str]) -> Await | None:

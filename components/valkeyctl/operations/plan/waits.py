@@ -64,7 +64,7 @@ def wait_before(step: RolloutStep, instance: ObservedInstance, pods: Pods, waits
         or next(_countdowns_before(step, instance, pods, waits), None)
         or waits.failover
         or await_dns(step, waits)
-        or _refuse_without_room(step, pods, waits.shortfall)
+        or refuse_without_room(step, pods, waits.shortfall)
     )
 
 
@@ -102,8 +102,9 @@ def old_members(instance: ObservedInstance, pods: Pods, shard: int) -> frozenset
     return frozenset(pod.member for pod in running)
 
 
-def _refuse_without_room(step: RolloutStep, pods: Pods, shortfall: Shortfall | None) -> Refuse | None:
-    if shortfall is None or not isinstance(step, Replace):
+def refuse_without_room(step: RolloutStep, pods: Pods, shortfall: Shortfall | None) -> Refuse | None:
+    """Return the refusal to stop a running server or Sentinel whose successor a quota would reject."""
+    if shortfall is None or not isinstance(step, Replace) or step.not_running:
         return None
     what = f"the rollout stopped before Pod {pods[step.members[0]].pod}: ResourceQuota {shortfall.quota} has no room"
     return Refuse(what, shortfall.cause, QUOTA_REMEDY)

@@ -107,8 +107,8 @@ class Evictor:
                 f"eviction of Pod {pod.pod} was refused for {max(0.0, until - first):.0f} s",
                 where=self.where,
                 cause=reason,
-                remedy="Fix the Pods that are not Ready (`kubectl get pods`, `kubectl describe pdb`), and run "
-                "`pulumi up` again.",
+                remedy="Fix the Pods that are not Ready, or relax the PodDisruptionBudget if all are "
+                f"(`kubectl -n {self.namespace} get pods,pdb`). Then run `pulumi up` again.",
             )
         if now - first >= REPORT_REFUSAL_AFTER_S:
             self.operation.progress(f"waiting to evict Pod {pod.pod}: {reason}")

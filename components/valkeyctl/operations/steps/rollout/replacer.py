@@ -119,7 +119,7 @@ class PodReplacer:
         members = set(desired.members)
         if desired.extra_copy is not ExtraCopyMode.REQUIRED:
             members -= set(desired.extra_members)  # They are removed if a permanent member needs their room.
-        return find_rollout_shortfall(desired, self.discovery, members)
+        return find_rollout_shortfall(self.discovery, members, desired)
 
     def await_dns(self, targets: Collection[Member]) -> None:
         """Wait until clients can follow a switchover to these members. Raises the errors of the operation."""

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.auth.acl import DEFAULT, SENTINEL, listed_hashes, passw
 from valkeyctl.dataplane.connection.client import Client
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
-from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
+from valkeyctl.dataplane.errors import AuthFailedError, BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.wait import POLL_S
@@ -30,6 +30,7 @@ from valkeyctl.operations.inputs.props import SentinelInputs
 from valkeyctl.operations.inputs.session import API_RETRY_S, kube_client, reading_once
 from valkeyctl.operations.observe.canaries import observe_canaries
 from valkeyctl.operations.observe.pending import UNKNOWN_ROLLOUT, PendingWrites, PlannedTemplates
+from valkeyctl.operations.observe.quota import find_rollout_shortfall
 from valkeyctl.operations.observe.sentinels import query_monitored
 from valkeyctl.operations.observe.volumes import VolumeTracker
 from valkeyctl.operations.observe.watched import WatchedSentinels
@@ -216,6 +217,14 @@ class _SentinelRollout(Rollout[Replace]):
         self._unhealthy_since: dict[str, float] = {}
         self._ignored_names: frozenset[str] = frozenset()
 
+    def roll_out(self) -> None:
+        """Roll out, and give an error that has no cause the Pods' problems, as the update of an instance does."""
+        try:
+            super().roll_out()
+        except BlockedError as error:
+            error.cause = error.cause or "; ".join(describe_pod_problems(self._pods))
+            raise
+
     def _next_step(self, *, listed: bool) -> SentinelStep:
         pods = () if listed else self._volumes.read_pods(self._members)
         if listed or any(map(may_be_stranded, pods)):
@@ -236,9 +245,10 @@ class _SentinelRollout(Rollout[Replace]):
             rollout_pods(pods), reports, stale_password, self._ignored_names, is_template_observed
         )
         step = plan_sentinel_rollout(observed, waits)
-        # Only a replacement depends on the servers, so only now are they queried.
-        if isinstance(step, Replace) and (rejecting := self._connections.servers_rejecting_password()):
-            step = plan_sentinel_rollout(replace(observed, rejecting_servers=rejecting), waits)
+        if isinstance(step, Replace):  # Only this step depends on the servers and quotas, so only now are they read.
+            observed = replace(observed, rejecting_servers=self._connections.servers_rejecting_password())
+            waits = replace(waits, shortfall=find_rollout_shortfall(self._discovery, self._members))
+            step = plan_sentinel_rollout(observed, waits)
         if isinstance(step, Hold):
             self.canary.record_hold(step)
         return step

@@ -113,13 +113,14 @@ class ServerRollout[SpecT, ViewT: (ClusterView, ReplicationView), StepT: BaseSte
         are_copies_in_sync = all(copy_flaw(instance, pods, member) is None for member in self._extra)
         if are_copies_in_sync and (reason := self._pending_failover()):
             waits = replace(waits, failover=Hold(reason))
-        step = plan_rollout(instance, pods, self._options, waits)
+        options = self._options
+        step = plan_rollout(instance, pods, options, waits)
         if isinstance(step, SwitchPrimaries):  # Only this step depends on the nodes, so only now are they read.
             avoided = read_avoided_nodes(replacer.api, replacer.ref.namespace, replacer.ref.instance)
-            options = replace(self._options, spread=replace(self._options.spread, avoided=avoided))
+            options = replace(options, spread=replace(options.spread, avoided=avoided))
             step = plan_rollout(instance, pods, options, waits)
-        elif reads_quotas and isinstance(step, Replace) and not step.not_running:
-            step = plan_rollout(instance, pods, self._options, replace(waits, shortfall=replacer.find_shortfall()))
+        if reads_quotas and isinstance(step, Replace) and not step.not_running:
+            step = plan_rollout(instance, pods, options, replace(waits, shortfall=replacer.find_shortfall()))
         if isinstance(step, Hold):
             replacer.canary.record_hold(step)
             replacer.operation.progress(step.reason)
