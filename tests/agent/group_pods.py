@@ -187,7 +187,7 @@ class GroupPods(Pods):
         )
         owners = [{"kind": "StatefulSet", "name": f"{INSTANCE}-s0", "controller": True}]
         running = [{"name": "server", "state": {"running": {}}}]
-        self.api.delete(f"{PODS}/{pod.name}")
+        self.api.delete(f"{PODS}/{pod.name}", force=True)
         self.fake.put(
             f"{PODS}/{pod.name}",
             {
@@ -204,7 +204,7 @@ class GroupPods(Pods):
 
     def remove_pod_object(self, member: Member) -> None:
         """Remove a Pod object, which invalidates its token. Its processes keep running, as without a kubelet."""
-        self.api.delete(f"{PODS}/{self.pods[member].name}")
+        self.api.delete(f"{PODS}/{self.pods[member].name}", force=True)
         self.fake.revoked_tokens.add(AGENT_TOKEN + self.pods[member].address)
 
     def force_delete(self, member: Member, hook_s: float = 0.0) -> None:
