@@ -2,7 +2,7 @@
 
 import sys
 
-import typer
+import click
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 
@@ -15,12 +15,12 @@ def confirm(change: str, *, yes: bool) -> None:
 
     Args:
         change: Full sentences that name the instance, its namespace and the effect.
-        yes: The value of the option `Yes`.
+        yes: The value of `--yes`.
 
     Raises:
         ValkeyctlError: The user declined, or there is no terminal on which to ask.
     """
-    typer.echo(change, err=True)
+    click.echo(change, err=True)
     if yes:
         return
     if not _has_terminal():
@@ -29,7 +29,7 @@ def confirm(change: str, *, yes: bool) -> None:
             cause="the command needs a confirmation, and standard input is not a terminal",
             remedy="Pass `--yes` to confirm the change above.",
         )
-    if not typer.confirm("Continue?", default=False, err=True):
+    if not click.confirm("Continue?", default=False, err=True):
         raise ValkeyctlError("nothing was changed", cause="the change was not confirmed")
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner, Result
+from click.testing import CliRunner, Result
 
 from tests.dataplane.replication_group import FIRST
 from tests.dataplane.servers import NEWEST, Server, new_address

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from tests.integration.cli.load_command import OPERATOR, add_operator
 from tests.integration.providers.replication_env import FIRST, SECOND, STATUS, group_env

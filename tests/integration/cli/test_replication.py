@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from tests.integration.cli.overview import collect_overview
 from tests.integration.providers.replication_env import FIRST, PASSWORD, SECOND, SLICES, THIRD, GroupEnv, group_env

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner, Result
+from click.testing import CliRunner, Result
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import ensure_job_status

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner, Result
+from click.testing import CliRunner, Result
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import (

@@ -5,30 +5,12 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
 
-import typer
+import click
 
 from valkeyctl.backup.names import KEEP_DAYS, LATEST
-from valkeyctl.cli.commands.common import connect_api, exit_on_error, find_one, print_json
-from valkeyctl.cli.options import (
-    AllowDataLoss,
-    ConfigFile,
-    Context,
-    Destination,
-    Instance,
-    Json,
-    Kubeconfig,
-    Namespace,
-    OptionalInstance,
-    Yes,
-    parse_life,
-    validate_backup,
-    validate_name,
-    validate_named_backup,
-    validate_pattern,
-    validate_series,
-)
+from valkeyctl.cli import options
+from valkeyctl.cli.commands.common import CommandGroup, connect_api, exit_on_error, find_one, print_json
 lazy from valkeyctl.cli.backup import destination as local
 lazy from valkeyctl.cli.backup.backups import (
     backups_with_progress,
@@ -50,35 +32,37 @@ lazy from valkeyctl.dataplane.errors import ValkeyctlError
 lazy from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 lazy from valkeyctl.operations.steps.backup.commands import Backups, KeySelection, describe_contents
 
-app = typer.Typer(no_args_is_help=True, description="Take, inspect, use and delete backups.")
+app = CommandGroup("backup", help="Take, inspect, use and delete backups.")
 
 
 @app.command("create")
+@options.instance
+@click.option(
+    "--adopt",
+    type=options.validate_series,
+    metavar="SERIES",
+    help="Continue the series of an instance that is permanently gone. Retention then deletes its backups too.",
+)
+@click.option(
+    "--keep-for",
+    type=options.parse_life,
+    metavar="DURATION",
+    help=f"How long to keep the backup at least, such as 12h or 90d. Default: {KEEP_DAYS}d, or "
+    "`retention.maxAgeDays` if that is less.",
+)
+@options.namespace
+@options.json_output
+@options.context
+@options.kubeconfig
 def create_backup(
-    instance: Instance,
     *,
-    adopt: Annotated[
-        str | None,
-        typer.Option(
-            metavar="SERIES",
-            callback=validate_series,
-            description="Continue the series of an instance that is permanently gone. "
-            "Retention then deletes its backups too.",
-        ),
-    ] = None,
-    keep_for: Annotated[
-        int | None,
-        typer.Option(
-            parser=parse_life,
-            metavar="DURATION",
-            description=f"How long to keep the backup at least, such as 12h or 90d. Default: {KEEP_DAYS}d, or "
-            "`retention.maxAgeDays` if that is less.",
-        ),
-    ] = None,
-    namespace: Namespace = None,
-    json_output: Json = False,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    instance: str,
+    adopt: str | None,
+    keep_for: int | None,
+    namespace: str | None,
+    json_output: bool,
+    context: str | None,
+    kubeconfig: str | None,
 ) -> None:
     """Take a backup now and wait for it. It has a life of its own, and expires no scheduled backup."""
     with exit_on_error():
@@ -93,15 +77,22 @@ def create_backup(
 
 
 @app.command("list")
+@options.optional_instance
+@options.config_file
+@options.destination
+@options.namespace
+@options.json_output
+@options.context
+@options.kubeconfig
 def list_backups(
-    instance: OptionalInstance = None,
     *,
-    config_file: ConfigFile = None,
-    destination: Destination = None,
-    namespace: Namespace = None,
-    json_output: Json = False,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    instance: str | None,
+    config_file: Path | None,
+    destination: str | None,
+    namespace: str | None,
+    json_output: bool,
+    context: str | None,
+    kubeconfig: str | None,
 ) -> None:
     """List the complete backups in the instance's destination, oldest first."""
     with (
@@ -115,16 +106,24 @@ def list_backups(
 
 
 @app.command("verify")
+@options.optional_instance
+@click.argument("name", type=options.validate_backup, default=LATEST, help="The backup. Default: latest.")
+@options.config_file
+@options.destination
+@options.namespace
+@options.json_output
+@options.context
+@options.kubeconfig
 def verify_backup(
-    instance: OptionalInstance = None,
-    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the backup.")] = LATEST,
     *,
-    config_file: ConfigFile = None,
-    destination: Destination = None,
-    namespace: Namespace = None,
-    json_output: Json = False,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    instance: str | None,
+    name: str,
+    config_file: Path | None,
+    destination: str | None,
+    namespace: str | None,
+    json_output: bool,
+    context: str | None,
+    kubeconfig: str | None,
 ) -> None:
     """Check a backup's checksums, and load its files into a scratch server. Exits with 1 if that fails."""
     if destination and instance and name == LATEST:  # The only argument is the name of the backup.
@@ -141,17 +140,28 @@ def verify_backup(
 
 
 @app.command("download")
+@options.optional_instance
+@click.argument("name", type=options.validate_backup, default=LATEST, help="The backup. Default: latest.")
+@click.option(
+    "--to", type=options.PATH, metavar="FOLDER", required=True, help="The folder that gets the backup's directory."
+)
+@options.config_file
+@options.destination
+@options.namespace
+@options.json_output
+@options.context
+@options.kubeconfig
 def download(
-    instance: OptionalInstance = None,
-    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the backup.")] = LATEST,
     *,
-    to: Annotated[Path, typer.Option(metavar="FOLDER", description="The folder that gets the backup's directory.")],
-    config_file: ConfigFile = None,
-    destination: Destination = None,
-    namespace: Namespace = None,
-    json_output: Json = False,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    instance: str | None,
+    name: str,
+    to: Path,
+    config_file: Path | None,
+    destination: str | None,
+    namespace: str | None,
+    json_output: bool,
+    context: str | None,
+    kubeconfig: str | None,
 ) -> None:
     """Copy a backup's manifest and RDB files to this machine, and check their checksums."""
     if destination and instance and name == LATEST:  # The only argument is the name of the backup.
@@ -166,36 +176,43 @@ def download(
         try:
             result = download_backup(backups, name, to)
         except KeyboardInterrupt:  # Unlike the Jobs of the other commands, this one does not continue.
-            raise typer.Abort from None
+            raise click.Abort from None
     if json_output:
         print_json(camel_case(asdict(result)))
     else:
         contents = describe_contents(result.keys, sum(file.size_bytes for file in result.files))
-        typer.echo(f"Downloaded backup {result.backup} of {result.creator} to {result.directory}: {contents}.")
+        click.echo(f"Downloaded backup {result.backup} of {result.creator} to {result.directory}: {contents}.")
 
 
 @app.command("upload")
+@click.argument("path", type=options.PATH, help="An RDB file, which may be compressed, or a backup's folder.")
+@click.option(
+    "--namespace",
+    "-n",
+    type=options.validate_name,
+    metavar="NAME",
+    default=DEFAULT_NAMESPACE,
+    show_default=True,
+    help="The instance's namespace. It is created if missing.",
+)
+@click.option("--storage-class", help="The PVC's class. Default: the default class.")
+@click.option("--size", help="The PVC's size. Default: enough for the files.")
+@click.option("--image", help="An image with Python. Default: the agent's.")
+@options.yes
+@options.json_output
+@options.context
+@options.kubeconfig
 def upload_backup(
-    path: Annotated[Path, typer.Argument(description="An RDB file, which may be compressed, or a backup's folder.")],
     *,
-    namespace: Annotated[
-        str,
-        typer.Option(
-            "--namespace",
-            "-n",
-            callback=validate_name,
-            description="The instance's namespace. It is created if missing.",
-        ),
-    ] = DEFAULT_NAMESPACE,
-    storage_class: Annotated[
-        str | None, typer.Option(description="The PVC's class. Default: the default class.")
-    ] = None,
-    size: Annotated[str | None, typer.Option(description="The PVC's size. Default: enough for the files.")] = None,
-    image: Annotated[str | None, typer.Option(description="An image with Python. Default: the agent's.")] = None,
-    yes: Yes = False,
-    json_output: Json = False,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    path: Path,
+    namespace: str,
+    storage_class: str | None,
+    size: str | None,
+    image: str | None,
+    yes: bool,
+    json_output: bool,
+    context: str | None,
+    kubeconfig: str | None,
 ) -> None:
     """Copy an RDB file or a downloaded backup to a new PVC, and print the `bootstrap` key that restores it."""
     with exit_on_error(), ExitStack() as cleanup:
@@ -207,31 +224,41 @@ def upload_backup(
         confirm(f"This copies {data} to {claim}, in {api.target.origin}.", yes=yes)
         with console_output() as output:
             is_new_namespace = upload(api, data, target, output)
-    typer.echo("Uploaded and verified. Add this to the instance's spec:", err=True)
+    click.echo("Uploaded and verified. Add this to the instance's spec:", err=True)
     if json_output:
         print_json(bootstrap_spec(data, target))
     else:
-        typer.echo(spec_lines(data, target))
-    typer.echo(describe_removal(target, kubeconfig, context, is_new_namespace=is_new_namespace), err=True)
+        click.echo(spec_lines(data, target))
+    click.echo(describe_removal(target, kubeconfig, context, is_new_namespace=is_new_namespace), err=True)
 
 
 @app.command("restore-keys")
+@options.instance
+@click.argument("name", type=options.validate_backup, default=LATEST, help="The backup. Default: latest.")
+@click.option(
+    "--match", type=options.validate_pattern, metavar="PATTERN", required=True, help="The keys, as for SCAN: 'shop:*'."
+)
+@click.option("--overwrite", is_flag=True, help="Also replace the keys that exist.")
+@click.option("--dry-run", is_flag=True, help="Only count the keys.")
+@options.allow_data_loss
+@options.yes
+@options.namespace
+@options.json_output
+@options.context
+@options.kubeconfig
 def restore_keys_of_backup(
-    instance: Instance,
-    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the backup.")] = LATEST,
     *,
-    match: Annotated[
-        str,
-        typer.Option(metavar="PATTERN", callback=validate_pattern, description="The keys, as for SCAN: 'shop:*'."),
-    ],
-    overwrite: Annotated[bool, typer.Option("--overwrite", description="Also replace the keys that exist.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", description="Only count the keys.")] = False,
-    allow_data_loss: AllowDataLoss = False,
-    yes: Yes = False,
-    namespace: Namespace = None,
-    json_output: Json = False,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    instance: str,
+    name: str,
+    match: str,
+    overwrite: bool,
+    dry_run: bool,
+    allow_data_loss: bool,
+    yes: bool,
+    namespace: str | None,
+    json_output: bool,
+    context: str | None,
+    kubeconfig: str | None,
 ) -> None:
     """Restore the missing keys that match a pattern into the running instance, with their TTLs."""
     with exit_on_error():
@@ -241,35 +268,35 @@ def restore_keys_of_backup(
     if json_output:
         print_json(result)
     else:
-        typer.echo(describe_restored(result))
+        click.echo(describe_restored(result))
 
 
 @app.command("release")
+@options.instance
+@click.argument("name", type=options.validate_backup, help="The name of the held backup.")
+@options.namespace
+@options.context
+@options.kubeconfig
 def release_backup(
-    instance: Instance,
-    name: Annotated[str, typer.Argument(callback=validate_backup, description="The name of the held backup.")],
-    *,
-    namespace: Namespace = None,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    *, instance: str, name: str, namespace: str | None, context: str | None, kubeconfig: str | None
 ) -> None:
     """Accept a drop in size: let retention delete the backup before it, and let `latest` select those after it."""
     with exit_on_error():
         found = find_one(instance, namespace, kubeconfig, context)
         with backups_with_progress(found.api, found.namespace, instance) as backups:
             backups.release(name)
-    typer.echo(f"Released backup {name}. Retention applies to it from the next backup on.")
+    click.echo(f"Released backup {name}. Retention applies to it from the next backup on.")
 
 
 @app.command("delete")
+@options.instance
+@click.argument("name", type=options.validate_named_backup, help="The name of the backup.")
+@options.yes
+@options.namespace
+@options.context
+@options.kubeconfig
 def delete_backup(
-    instance: Instance,
-    name: Annotated[str, typer.Argument(callback=validate_named_backup, description="The name of the backup.")],
-    *,
-    yes: Yes = False,
-    namespace: Namespace = None,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    *, instance: str, name: str, yes: bool, namespace: str | None, context: str | None, kubeconfig: str | None
 ) -> None:
     """Delete one of the instance's backups, unless it is held or the only one."""
     with exit_on_error():
@@ -277,7 +304,7 @@ def delete_backup(
         confirm(f"Backup {name} of {found.namespace}/{instance} will be deleted permanently.", yes=yes)
         with backups_with_progress(found.api, found.namespace, instance) as backups:
             result = backups.delete(name)
-    typer.echo(f"Deleted backup {name}: {describe_contents(result['keys'], result['sizeBytes'])}.")
+    click.echo(f"Deleted backup {name}: {describe_contents(result['keys'], result['sizeBytes'])}.")
 
 
 @contextmanager
@@ -292,7 +319,7 @@ def _stored_backups(
 ) -> Generator[Backups | LocalBackups]:
     """Yield the backups that the options select. If the instance is gone, the only stack that declares it is used."""
     if bool(instance) == bool(destination) or (destination and config_file):
-        raise typer.BadParameter("pass either an instance, optionally with --config-file, or --destination.")
+        raise click.UsageError("Pass either an instance, optionally with --config-file, or --destination.")
     if instance and config_file is None:
         try:
             found = find_one(instance, namespace, kubeconfig, context)
@@ -304,7 +331,7 @@ def _stored_backups(
                 )
                 raise
             config_file = stacks[0].file
-            typer.echo(f"{error.what.rstrip('.')}. Using the destination in {config_file}.", err=True)
+            click.echo(f"{error.what.rstrip('.')}. Using the destination in {config_file}.", err=True)
         else:
             with backups_with_progress(found.api, found.namespace, instance) as backups:
                 yield backups

@@ -1,12 +1,12 @@
-"""What the commands share: the connection, the lookup of an instance, and the output of results and errors."""
+"""What the commands share: the connection, the lookup of an instance, and the output of help, results and errors."""
 
 import json
 import time
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, override
 
-import typer
+import click
 lazy from rich.console import Console
 lazy from rich.text import Text
 
@@ -16,10 +16,31 @@ lazy from valkeyctl.kube.api.client import Api, connect
 
 _API_RETRY_S = 3.0
 _WATCH_INTERVAL_S = 2.0
+_EXIT_INTERRUPTED = 130
+
+
+class CommandGroup(click.Group):
+    """A group whose help lists the commands in the order of their definition, each with its whole summary."""
+
+    @override
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(self.commands)
+
+    @override
+    def add_command(self, cmd: click.Command, name: str | None = None) -> None:
+        cmd.short_help = (cmd.help or "").partition("\n")[0]
+        super().add_command(cmd, name)
+
+    @override
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except KeyboardInterrupt:  # Click would exit with 1, which `status --exit-code` uses for an unhealthy instance.
+            raise SystemExit(_EXIT_INTERRUPTED) from None
 
 
 def print_json(result: Mapping[str, Any]) -> None:
-    typer.echo(json.dumps(result, indent=2))
+    click.echo(json.dumps(result, indent=2))
 
 
 def connect_api(kubeconfig: str | None, context: str | None) -> Api:
@@ -53,7 +74,7 @@ def exit_on_error(code: int = 1) -> Generator[None]:
         yield
     except ValkeyctlError as error:
         _print_error(error)
-        raise typer.Exit(code) from None
+        raise SystemExit(code) from None
 
 
 def repeat(action: Callable[[], object]) -> None:

@@ -1,24 +1,11 @@
 """The commands that change an instance during an incident."""
 
 from datetime import timedelta
-from typing import Annotated, cast
 
-import typer
+import click
 
-from valkeyctl.cli.commands.common import exit_on_error, find_one
-from valkeyctl.cli.options import (
-    NO_REASON,
-    AllowDataLoss,
-    Context,
-    Expiry,
-    Instance,
-    Kubeconfig,
-    Namespace,
-    Reason,
-    Transport,
-    Yes,
-    parse_duration,
-)
+from valkeyctl.cli import options
+from valkeyctl.cli.commands.common import CommandGroup, exit_on_error, find_one
 lazy from valkeyctl.cli.overrides.end import end_override
 lazy from valkeyctl.cli.overrides.hold import start_hold
 lazy from valkeyctl.cli.overrides.setting import SettingRequest, set_setting
@@ -26,56 +13,75 @@ lazy from valkeyctl.cli.roles.replacement import replace_member
 lazy from valkeyctl.cli.roles.session import open_session
 lazy from valkeyctl.cli.roles.switchover import SwitchoverOptions, switch_over
 
-app = typer.Typer()
-config_app = typer.Typer(no_args_is_help=True, description="Change a server setting for a while.")
-app.add_typer(config_app, name="config")
-override_app = typer.Typer(no_args_is_help=True, description="End a hold, a setting or the avoidance of a node.")
-app.add_typer(override_app, name="override")
-
-_AVOID_NODE_FOR = cast("timedelta", "12h")  # Typer parses a default as it does an argument.
+app = click.Group()
+config_app = CommandGroup("config", help="Change a server setting for a while.")
+override_app = CommandGroup("override", help="End a hold, a setting or the avoidance of a node.")
 
 
 @app.command()
+@options.instance
+@click.option("--to", metavar="POD", help="Promote this replica.")
+@click.option("--off-node", metavar="NODE", help="Move all primaries off this node, and keep them off.")
+@click.option("--shard", type=click.IntRange(0), help="Promote the best replica of this shard.")
+@options.expiry(default="12h", show_default=True)
+@options.reason
+@options.yes
+@options.namespace
+@options.context
+@options.kubeconfig
+@options.transport
 def switchover(
-    instance: Instance,
     *,
-    to: Annotated[str | None, typer.Option(metavar="POD", description="Promote this replica.")] = None,
-    off_node: Annotated[
-        str | None, typer.Option(metavar="NODE", description="Move all primaries off this node, and keep them off.")
-    ] = None,
-    shard: Annotated[int | None, typer.Option(ge=0, description="Promote the best replica of this shard.")] = None,
-    duration: Expiry = _AVOID_NODE_FOR,
-    reason: Reason = NO_REASON,
-    yes: Yes = False,
-    namespace: Namespace = None,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
-    transport: Transport = "portForward",
+    instance: str,
+    to: str | None,
+    off_node: str | None,
+    shard: int | None,
+    duration: timedelta,
+    reason: str,
+    yes: bool,
+    namespace: str | None,
+    context: str | None,
+    kubeconfig: str | None,
+    transport: str,
 ) -> None:
     """Move a primary to another Pod, or off a Kubernetes node, without losing a write."""
     if sum(option is not None for option in (to, off_node, shard)) > 1:
-        raise typer.BadParameter("pass only one of --to, --off-node and --shard.")
-    options = SwitchoverOptions(to, off_node, shard, duration, reason, yes)
+        raise click.UsageError("Pass only one of --to, --off-node and --shard.")
+    request = SwitchoverOptions(to, off_node, shard, duration, reason, yes)
     with exit_on_error():
         found = find_one(instance, namespace, kubeconfig, context)
         with open_session(found, transport) as session:
-            switch_over(session, options)
+            switch_over(session, request)
 
 
 @app.command("replace")
+@options.instance
+@click.argument("pod", help="The Pod of the member.")
+@options.reason
+@click.option(
+    "--timeout",
+    type=options.parse_duration,
+    metavar="DURATION",
+    default="10m",
+    show_default=True,
+    help="How long to wait for the new Pod.",
+)
+@options.yes
+@options.namespace
+@options.context
+@options.kubeconfig
+@options.transport
 def replace_pod(
-    instance: Instance,
-    pod: Annotated[str, typer.Argument(description="The Pod of the member.")],
     *,
-    reason: Reason = NO_REASON,
-    timeout: Annotated[
-        int, typer.Option(parser=parse_duration, metavar="DURATION", description="How long to wait for the new Pod.")
-    ] = cast("int", "10m"),
-    yes: Yes = False,
-    namespace: Namespace = None,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
-    transport: Transport = "portForward",
+    instance: str,
+    pod: str,
+    reason: str,
+    timeout: int,
+    yes: bool,
+    namespace: str | None,
+    context: str | None,
+    kubeconfig: str | None,
+    transport: str,
 ) -> None:
     """Replace a member's Pod and volume with empty ones that copy the primary. Refuses the last good copy."""
     with exit_on_error():
@@ -85,15 +91,22 @@ def replace_pod(
 
 
 @app.command()
+@options.instance
+@options.expiry(required=True)
+@options.reason
+@options.yes
+@options.namespace
+@options.context
+@options.kubeconfig
 def hold(
-    instance: Instance,
     *,
-    duration: Expiry,
-    reason: Reason = NO_REASON,
-    yes: Yes = False,
-    namespace: Namespace = None,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
+    instance: str,
+    duration: timedelta,
+    reason: str,
+    yes: bool,
+    namespace: str | None,
+    context: str | None,
+    kubeconfig: str | None,
 ) -> None:
     """Stop the agents' repairs and reverts for a while. Failover and the other protections of data stay on."""
     with exit_on_error():
@@ -101,19 +114,30 @@ def hold(
 
 
 @config_app.command("set")
+@options.instance
+@click.argument("name", help="A directive that CONFIG SET accepts, such as maxmemory.")
+@click.argument("value", help="Its value. Put a negative one last, after --.")
+@options.expiry(required=True)
+@options.reason
+@options.allow_data_loss
+@options.yes
+@options.namespace
+@options.context
+@options.kubeconfig
+@options.transport
 def set_config(
-    instance: Instance,
-    name: Annotated[str, typer.Argument(description="A directive that CONFIG SET accepts, such as maxmemory.")],
-    value: Annotated[str, typer.Argument(description="Its value. Put a negative one last, after --.")],
     *,
-    duration: Expiry,
-    reason: Reason = NO_REASON,
-    allow_data_loss: AllowDataLoss = False,
-    yes: Yes = False,
-    namespace: Namespace = None,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
-    transport: Transport = "portForward",
+    instance: str,
+    name: str,
+    value: str,
+    duration: timedelta,
+    reason: str,
+    allow_data_loss: bool,
+    yes: bool,
+    namespace: str | None,
+    context: str | None,
+    kubeconfig: str | None,
+    transport: str,
 ) -> None:
     """Give all members another value of a setting for a while, with the checks of a preview."""
     request = SettingRequest(
@@ -124,16 +148,24 @@ def set_config(
 
 
 @override_app.command("end")
+@options.instance
+@click.argument("name", help="hold, the name of a setting, or node/NAME.")
+@options.allow_data_loss
+@options.yes
+@options.namespace
+@options.context
+@options.kubeconfig
+@options.transport
 def end(
-    instance: Instance,
-    name: Annotated[str, typer.Argument(description="hold, the name of a setting, or node/NAME.")],
     *,
-    allow_data_loss: AllowDataLoss = False,
-    yes: Yes = False,
-    namespace: Namespace = None,
-    context: Context = None,
-    kubeconfig: Kubeconfig = None,
-    transport: Transport = "portForward",
+    instance: str,
+    name: str,
+    allow_data_loss: bool,
+    yes: bool,
+    namespace: str | None,
+    context: str | None,
+    kubeconfig: str | None,
+    transport: str,
 ) -> None:
     """End an override now. `status` lists the overrides."""
     with exit_on_error():

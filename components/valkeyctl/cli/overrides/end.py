@@ -1,6 +1,6 @@
 """`valkeyctl override end`: ends an override of any kind before its expiry, or one whose expiry waits."""
 
-import typer
+import click
 
 from valkeyctl.cli.confirmation import confirm
 from valkeyctl.cli.lookup import FoundInstance
@@ -39,4 +39,4 @@ def end_override(found: FoundInstance, name: str, transport: str, *, allow_data_
     )
     confirm("\n".join(lines), yes=yes)
     record_end(found, override)
-    typer.echo(f"Ended: {override.effect}.")
+    click.echo(f"Ended: {override.effect}.")

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from datetime import timedelta
 
-import typer
+import click
 
 from valkeyctl.cli.confirmation import confirm
 from valkeyctl.cli.lookup import FoundInstance
@@ -30,11 +30,11 @@ def start_hold(found: FoundInstance, duration: timedelta, reason: str, *, yes: b
     # An agent reads the record again after it has acquired the Lease, so only the current holder can still act.
     if not Poll("the current repair to stop", _REPAIR_TIMEOUT_S, _POLL_S).until(lambda: not running_repair(found)):
         status = found.command("status")
-        typer.echo(f"warning: an agent has not stopped its repair yet. `{status}` shows when it has.", err=True)
+        click.echo(f"warning: an agent has not stopped its repair yet. `{status}` shows when it has.", err=True)
     if holder := running_update(found):
-        typer.echo(f"warning: {holder} has already begun, and continues.", err=True)
+        click.echo(f"warning: {holder} has already begun, and continues.", err=True)
     end_command = hold.end_command(found.namespace, found.instance)
-    typer.echo(f"On hold until {hold.expires}. To end it sooner, run `{end_command}`.")
+    click.echo(f"On hold until {hold.expires}. To end it sooner, run `{end_command}`.")
 
 
 def describe_hold(desired: DesiredState) -> Iterator[str]:

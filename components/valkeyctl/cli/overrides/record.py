@@ -2,7 +2,7 @@
 
 from functools import partial
 
-import typer
+import click
 
 from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.kube.api.errors import KubeError
@@ -52,4 +52,4 @@ def _add_to_history(found: FoundInstance, message: str, author: str) -> None:
     try:
         append_history(found.api, found.namespace, found.instance, HistoryEntry(EntryKind.OVERRIDE, message, author))
     except KubeError as error:  # The override is in force, so the command must not seem to have failed.
-        typer.echo(f"warning: the history lacks this change: {error.problem}", err=True)
+        click.echo(f"warning: the history lacks this change: {error.problem}", err=True)

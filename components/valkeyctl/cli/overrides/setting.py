@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
 
-import typer
+import click
 
 from valkeyctl.agent.files import LIVE
 from valkeyctl.cli.confirmation import confirm
@@ -80,7 +80,7 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
         # Like an update, continue without the test: the servers may be at the `maxclients` that this raises.
         endpoints = found.discovery()
         if not dry_run_setting(pool, endpoints, name, value):
-            typer.echo("warning: skipped the dry run, because no server responds.", err=True)
+            click.echo("warning: skipped the dry run, because no server responds.", err=True)
         setting = new_override(
             found.api, OverrideKind.SETTING, subject=name, value=value, reason=request.reason, duration=request.duration
         )
@@ -92,8 +92,8 @@ def set_setting(found: FoundInstance, request: SettingRequest, transport: str) -
         applied = _await_members(found, pool, endpoints, setting)
 
     if absent := [str(member) for member in found.desired.members if member not in applied]:
-        typer.echo(f"warning: no reply from {join_names(absent)}. A member gets the setting when it returns.", err=True)
-    typer.echo(
+        click.echo(f"warning: no reply from {join_names(absent)}. A member gets the setting when it returns.", err=True)
+    click.echo(
         f"Recorded {setting.effect} until {setting.expires}, and confirmed it on {pluralize(len(applied), 'member')}. "
         "To keep it, put it under `config` in the spec. "
         f"To end it sooner, run `{setting.end_command(found.namespace, found.instance)}`."

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-import typer
+import click
 
 from valkeyctl.cli.roles.session import Session
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError, UnreachableError
@@ -51,7 +51,7 @@ def replace_member(session: Session, name: str, *, reason: str, timeout_s: int, 
     )
     _discard(session, pod, claim, move, reason)
     successor = _await_successor(session, pod, claim, timeout_s)
-    typer.echo(f"{successor.pod} on node {successor.node} has the data again.")
+    click.echo(f"{successor.pod} on node {successor.node} has the data again.")
 
 
 def _require_replaceable(session: Session, pod: PodState) -> None:
@@ -123,7 +123,7 @@ def _discard(session: Session, pod: PodState, claim: Claim | None, move: Move | 
         delete_pod(found.api, found.namespace, pod.pod, uid=pod.uid)
         deleted = f"Pod {pod.pod} on node {pod.node or 'none'}" + (f" and PVC {claim.name}" if claim else "")
         session.record(EntryKind.REPLACEMENT, f"deleted {deleted}: {reason}")
-    typer.echo(f"Deleted {deleted}.")
+    click.echo(f"Deleted {deleted}.")
 
 
 def _require_pod_deletion(session: Session, pod: PodState) -> None:

@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-import typer
+import click
 
 from valkeyctl.cli.confirmation import confirm
 from valkeyctl.cli.lookup import FoundInstance
@@ -45,10 +45,10 @@ class _Output(Operation):
     def progress(self, message: str) -> None:
         if message != self._last:
             self._last = message
-            typer.echo(message, err=True)
+            click.echo(message, err=True)
 
     def warn(self, message: str) -> None:
-        typer.echo(f"warning: {message}", err=True)
+        click.echo(f"warning: {message}", err=True)
 
 
 @dataclass

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-import typer
+import click
 
 from valkeyctl.cli.lookup import FoundInstance
 from valkeyctl.cli.roles.session import Session
@@ -57,7 +57,7 @@ def switch_over(session: Session, options: SwitchoverOptions) -> None:
     if not plan.moves:
         require_no_obstacle(session, plan)
     if not plan.moves and not options.off_node:
-        typer.echo(f"{options.to} is already the primary.")
+        click.echo(f"{options.to} is already the primary.")
         return
     session.confirm("\n".join(_describe(session, planner, plan, nodes, options)), yes=options.yes)
     with session.lease("switchover") as lease:
@@ -190,7 +190,7 @@ def _record_nodes(session: Session, nodes: Sequence[str], options: SwitchoverOpt
     add_overrides(found.api, found.namespace, found.instance, *overrides)
     for override in overrides:
         session.record(EntryKind.OVERRIDE, f"{override.effect} until {override.expires}: {override.reason}")
-        typer.echo(f"Recorded: {override.effect} until {override.expires}.")
+        click.echo(f"Recorded: {override.effect} until {override.expires}.")
 
 
 def run_move(session: Session, move: Move, lease: Lease, reason: str) -> None:
@@ -220,7 +220,7 @@ def run_move(session: Session, move: Move, lease: Lease, reason: str) -> None:
         if member in planner.pods:
             primaries[f"s{shard}"] = planner.pods[member].pod
     session.background.submit(write_primaries, found.api, found.namespace, found.instance, primaries)
-    typer.echo(f"{planner.pods[move.target].pod} is the primary. No write was lost.")
+    click.echo(f"{planner.pods[move.target].pod} is the primary. No write was lost.")
 
 
 def _await_eligible(session: Session, move: Move) -> Endpoint:
