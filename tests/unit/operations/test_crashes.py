@@ -52,6 +52,19 @@ def test_crash_of_a_new_pod_fails_the_update_and_names_its_exit(container: Objec
     assert "run for 80 s" in failure.value.remedy
 
 
+def test_restart_counts_although_the_kubelet_has_lost_the_exit() -> None:
+    shard = in_rollout()
+    canary = shard.begin()
+    shard.crash(2, {**restarted(), "lastState": {}})
+    with pytest.raises(BlockedError, match="new Pod sessions-s0-2 has crashed") as failure:
+        canary.wait(shard.members, SILENT)
+    assert failure.value.cause.startswith("at 20")
+    assert failure.value.cause.endswith("its container server was restarted, and the kubelet has no record of its exit")
+    assert isinstance(verdict(shard, shard.begin()), Hold), "the next update only waits"
+    shard.crash(2, {**restarted(ago_s=60), "lastState": {}})
+    assert verdict(shard, shard.begin()) is None
+
+
 def test_good_rollout_does_not_wait_at_its_end() -> None:
     shard = rolled_out_to_replicas(template(**VARIABLE))
     assert not shard.begin().wait(shard.members, SILENT)

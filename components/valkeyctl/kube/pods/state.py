@@ -113,7 +113,7 @@ class Crash:
 
     Attributes:
         description: The exit code, the reason and the last log line, such as `exited with 137 OOMKilled`.
-        uptime_s: The seconds for which the container had run.
+        uptime_s: The seconds for which the container had run, or 0 if that is unknown.
         running_since: The start of the current run, or "" if the container is not running.
     """
 
@@ -548,10 +548,13 @@ def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[_PodProblem]:
 
 
 def _crash_of(container: Object) -> Crash:
-    last = last_exit(container)
+    running_since = _started_at(container)
+    if not (last := last_exit(container)):
+        description = "was restarted, and the kubelet has no record of its exit"
+        return Crash(container["name"], description, running_since, 0, running_since)
     finished_at = str(last.get("finishedAt") or "")
     uptime_s = max(0, round(age_s(last.get("startedAt")) - age_s(finished_at)))
-    return Crash(container["name"], _describe_exit(last), finished_at, uptime_s, _started_at(container))
+    return Crash(container["name"], _describe_exit(last), finished_at, uptime_s, running_since)
 
 
 def exit_message_of(log: str) -> str:

@@ -44,7 +44,9 @@ def crashed_containers(pod: Object) -> list[Object]:
     if terminating(pod) or has_ended or condition_of(pod, "DisruptionTarget").get("status") == "True":
         return []
     every = _items(status, "initContainerStatuses", "containerStatuses")
-    exited = (container for container in every if container.get("name") in CORE_CONTAINERS and last_exit(container))
+    core = (container for container in every if container.get("name") in CORE_CONTAINERS)
+    # If the kubelet's garbage collection coincides with a restart, only the count is left of the exit.
+    exited = (container for container in core if last_exit(container) or container.get("restartCount"))
     return [container for container in exited if last_exit(container).get("reason") not in _UNOBSERVED_EXITS]
 
 

@@ -20,9 +20,10 @@ def required_uptime_s(crash: Crash) -> int:
 def refuse_crash(pod: PodState, crash: Crash) -> Refuse:
     """Return the refusal for a new Pod in which a core container has exited."""
     logs = f"kubectl -n {pod.namespace} logs {pod.pod} -c {crash.container} --previous"
+    uptime = f"after {crash.uptime_s} s, " if crash.uptime_s else ""
     return Refuse(
         f"the new Pod {pod.pod} has crashed",
-        cause=f"after {crash.uptime_s} s, at {crash.finished_at}, its container {crash.container} {crash.description}",
+        cause=f"{uptime}at {crash.finished_at}, its container {crash.container} {crash.description}",
         remedy=f"Find the cause with `{logs}`. {_REVERT} If the crash was unrelated, just run `pulumi up` again: it "
         f"continues once the container has run for {required_uptime_s(crash)} s.",
     )
