@@ -33,7 +33,8 @@ def env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, version: str) -> Iterato
 @each_version
 def test_slow_commands_and_clients_are_those_of_applications(env: GroupEnv, tmp_path: Path) -> None:
     group = env.group
-    pod = {"metadata": {"name": "web-1", "namespace": "shop"}, "spec": {}}
+    # The slow log has whole seconds, so a Pod that was just created could seem newer than its commands.
+    pod = {"metadata": {"name": "web-1", "namespace": "shop", "creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": {}}
     env.fake.put("/api/v1/pods/web-1", {**pod, "status": {"phase": "Running", "podIP": "127.0.0.1"}})
     for member in (FIRST, SECOND):
         group.execute(member, "CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 1000)
