@@ -13,6 +13,7 @@ from valkeyctl.cli.main import app
 def test_flag_is_shown_without_a_value(command: list[str]) -> None:
     text = CliRunner().invoke(app, [*command, "--help"]).output
     assert "--help Show this message" in " ".join(text.split())
+    assert ("--context TEXT" in text) == bool(command)
 
 
 def test_commands_are_listed_with_whole_summaries_and_status_first() -> None:
